@@ -285,6 +285,24 @@ fn a_replica_that_is_late_has_the_same_fields() {
     });
 }
 
+/// Redis 8.8 gives the new deadline to a field that has expired and is not deleted yet.
+#[test]
+fn an_extension_just_after_the_deadline_of_a_field_leaves_the_replicas_equal() {
+    with_newer(|| {
+        let Some(cluster) = start(Shape::log(1, 3, 1), "dc_quorum") else { return };
+        let mut client = cluster.client(cluster.until_led());
+        for (key, is_scripted) in (0..60).map(|key| (format!("h{key}"), key % 2 == 1)) {
+            client.ask(&format!("HSET {key} f 1 g 1"));
+            assert_eq!(client.ask(&format!("HPEXPIRE {key} 5 FIELDS 1 f")).elements(), [Value::Integer(1)]);
+            let expires = Instant::now() + Duration::from_millis(6);
+            until("the deadline has passed", || Instant::now() > expires);
+            let extension = format!("HPEXPIRE {key} 600000 FIELDS 1 f");
+            assert!(!if is_scripted { SCRIPTED(&mut client, &extension) } else { client.ask(&extension) }.is_error());
+        }
+        cluster.until_equal();
+    });
+}
+
 #[test]
 fn a_command_that_the_leader_lacks_fails_alone() {
     let Some(cluster) = Cluster::start(Shape::log(1, 3, 1)) else { return };

@@ -1,6 +1,7 @@
 //! `cargo xtask tidy`: checks rules about the sources that the compiler does not know.
 //! Owns: the tables below. Each rule is a row. If a rule prevents better code, change the row and explain why.
 
+mod cycles;
 mod links;
 
 use std::collections::BTreeMap;
@@ -60,6 +61,9 @@ const WORDS: &[&str] = &[concat!("/wo", "rk/"), concat!("/op", "t/"), concat!("/
 const FROZEN: ([&str; 2], usize) =
     (["dynomite-user/crates/replication", "dynomite-user/crates/proxy/src/coordinator/plain"], 12_000);
 
+/// The top-level modules of the crate with these sources must form no cycle.
+const LAYERED: &str = "dynomite-user/crates/log/src";
+
 /// Split a file that is longer than this.
 const LINES_MAX: usize = 700;
 
@@ -72,6 +76,7 @@ const VAGUE: &[&str] = &["Who", "Whoever", "Whom", "Whose", "What", "Whatever", 
 pub fn run(_: Args) -> Result<()> {
     let mut problems = Vec::new();
     let (mut count, mut frozen, mut documents) = (0, 0, BTreeMap::new());
+    let mut uses = cycles::Uses::default();
     for path in files()? {
         let Ok(text) = fs::read_to_string(shell::root().join(&path)) else { continue };
         count += 1;
@@ -81,6 +86,7 @@ pub fn run(_: Args) -> Result<()> {
         words(&path, &text, &mut problems);
         if path.extension().is_some_and(|extension| extension == "rs") {
             source(&path, &text, &mut problems);
+            path.strip_prefix(LAYERED).into_iter().for_each(|path| uses.add(path, &text));
             if has_star_import(&path, &text) {
                 problems.push(format!("{}: imports super::*: name what the file needs", path.display()));
             }
@@ -94,6 +100,10 @@ pub fn run(_: Args) -> Result<()> {
     }
     if frozen > FROZEN.1 {
         problems.push(format!("{:?} are frozen, and have {frozen} lines instead of {}", FROZEN.0, FROZEN.1));
+    }
+    let in_cycles = uses.in_cycles();
+    if !in_cycles.is_empty() {
+        problems.push(format!("{LAYERED}: these modules form a cycle, or use one: {}", in_cycles.join(", ")));
     }
     links::check(&documents, |path| shell::root().join(path).exists(), &mut problems);
     for problem in &problems {

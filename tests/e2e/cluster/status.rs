@@ -7,7 +7,7 @@ use dynomite_tests::node::dynomite;
 use dynomite_tests::{Cluster, Host, Shape, Value, until};
 
 /// Returns the exit code, standard output and standard error.
-fn admin(host: Host, words: &str) -> (Option<i32>, String, String) {
+pub fn admin(host: Host, words: &str) -> (Option<i32>, String, String) {
     let (host, port) = (host.0.to_string(), STATS_PORT.to_string());
     let words = ["admin", "-a", &host, "-s", &port].into_iter().chain(words.split_whitespace());
     let output = Command::new(dynomite()).args(words).output().expect("started");

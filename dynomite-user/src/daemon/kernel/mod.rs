@@ -24,7 +24,7 @@ use dynomite_fastpath::{DatastoreProtocol, DescriptorLimit, FastPath, FastPathSe
 use dynomite_protocol::Protocol;
 use dynomite_ring::{NodeState, Topology};
 use dynomite_state::Control;
-use dynomite_state::fence::RING_UNKNOWN;
+use dynomite_state::fence::{MODE_UNKNOWN, RING_UNKNOWN};
 use tokio::sync::Notify;
 
 use super::flow_budget::{self, ConnectionLimit, FlowBudget};
@@ -357,6 +357,12 @@ impl Kernel {
                 }
                 (Ok(trials), Some(why)) if why == RING_UNKNOWN => {
                     always!("{name}: on once the ring is known, {} self-tests passed", trials.len());
+                }
+                (Ok(trials), Some(why)) if why == MODE_UNKNOWN => {
+                    always!(
+                        "{name}: on once the node knows how the cluster replicates, {} self-tests passed",
+                        trials.len()
+                    );
                 }
                 (_, Some(why)) if self.is_required => {
                     bail!("kernel.mode is required, but the {name} is not available: {why}")

@@ -1,0 +1,70 @@
+//! Whose data count after nodes have lost their logs, and what an operator sees and decides.
+
+use dynomite_tests::{Cluster, Shape, Value, until};
+
+use super::log_choice::{start, state};
+use super::status::admin;
+
+fn sizes(cluster: &Cluster) -> Vec<i64> {
+    cluster.datastores().iter_mut().map(|datastore| datastore.ask("DBSIZE").integer().unwrap()).collect()
+}
+
+fn write(cluster: &Cluster, member: usize, level: &str, prefix: &str, count: usize) {
+    let mut client = cluster.client(member);
+    assert_eq!(client.ask(&format!("DYNO_CONFIG:CONN_CONSISTENCY {level}")), Value::ok());
+    (0..count).for_each(|key| assert_eq!(client.ask(&format!("SET {prefix}{key} 1")), Value::ok()));
+}
+
+#[test]
+fn killed_nodes_without_a_directory_keep_what_a_stopped_one_has_missed() {
+    let Some(mut cluster) = start(Shape::log(1, 3, 1)) else { return };
+    write(&cluster, 0, "dc_quorum", "old", 20);
+    cluster.until_equal();
+    assert_eq!(cluster.members[2].node.stop(), Some(0));
+    write(&cluster, 0, "dc_quorum", "new", 50);
+    cluster.members[..2].iter_mut().for_each(|member| member.node.kill());
+    cluster.members.iter_mut().rev().for_each(|member| member.node.launch());
+    cluster.members.iter().for_each(|member| until("the node answers", || member.node.try_stat("uptime").is_some()));
+    cluster.until_led();
+    cluster.until_equal();
+    assert_eq!(sizes(&cluster), [70; 3]);
+}
+
+#[test]
+fn check_names_both_sides_of_a_divergence_and_resolve_decides() {
+    let Some(mut cluster) = start(Shape::log(1, 3, 1).line("log_bytes_max: 1MB")) else { return };
+    write(&cluster, 0, "dc_quorum", "old", 20);
+    cluster.until_equal();
+    cluster.members.iter_mut().for_each(|member| assert_eq!(member.node.stop(), Some(0)));
+    cluster.members[..2].iter_mut().for_each(|member| member.datastore.as_mut().unwrap().restart());
+    cluster.members[..2].iter_mut().for_each(|member| member.node.launch());
+    for member in &cluster.members[..2] {
+        until("the empty nodes begin a cluster", || {
+            member.node.try_stat("uptime").is_some() && state(&member.node) == "ready"
+        });
+    }
+    let mut client = cluster.client(0);
+    (0..16).for_each(|key| assert_eq!(client.call(["SET", &key.to_string(), &"x".repeat(100_000)]), Value::ok()));
+    until("entries are dropped", || (0..2).all(|member| cluster.members[member].node.stat("entries_overflowed") > 0));
+    cluster.members[2].node.launch();
+    let hosts: Vec<_> = cluster.members.iter().map(|member| member.place.host).collect();
+    until("the third node is set aside", || {
+        let (code, report, _) = admin(hosts[0], "check");
+        let finding = report.lines().find(|line| line.contains("each have writes")).unwrap_or_default();
+        let names_all = hosts.iter().all(|host| finding.contains(&format!("{}:", host.0)));
+        code == Some(1)
+            && names_all
+            && report.contains("dynomite admin resolve")
+            && cluster.members[0].node.stat("has_leader") == 1
+            && cluster.members[2].node.stat("has_leader") == 1
+    });
+    write(&cluster, 2, "dc_quorum", "served", 1);
+    until("the majority has the write", || sizes(&cluster) == [17, 17, 20]);
+    until("the cluster can pass on the decision", || {
+        cluster.members[0].node.stat("version") == 8 && admin(hosts[0], "resolve").0 == Some(0)
+    });
+    until("the cluster is healthy", || admin(hosts[0], "check").0 == Some(0));
+    assert_eq!(sizes(&cluster), [17; 3]);
+    let (code, _, error) = admin(hosts[0], "resolve");
+    assert!(code == Some(1) && error.contains("no replica that has diverged"), "{error}");
+}
