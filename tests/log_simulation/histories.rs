@@ -1,4 +1,4 @@
-//! Whose data count: restarts without a log, restored snapshots, and sides that cannot merge.
+//! The data that count after restarts without a log, after restored snapshots, and when two sides cannot merge.
 
 use dynomite_log::rules::{Rule, WITHOUT};
 use dynomite_log::{Settings, Status, Writer};

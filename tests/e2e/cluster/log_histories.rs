@@ -1,4 +1,4 @@
-//! Whose data count after nodes have lost their logs, and what an operator sees and decides.
+//! The data that count after nodes have lost their logs, and what an operator sees and decides.
 
 use dynomite_tests::{Cluster, Shape, Value, until};
 
@@ -60,9 +60,7 @@ fn check_names_both_sides_of_a_divergence_and_resolve_decides() {
     });
     write(&cluster, 2, "dc_quorum", "served", 1);
     until("the majority has the write", || sizes(&cluster) == [17, 17, 20]);
-    until("the cluster can pass on the decision", || {
-        cluster.members[0].node.stat("version") == 8 && admin(hosts[0], "resolve").0 == Some(0)
-    });
+    assert_eq!(admin(hosts[0], "resolve").0, Some(0));
     until("the cluster is healthy", || admin(hosts[0], "check").0 == Some(0));
     assert_eq!(sizes(&cluster), [17; 3]);
     let (code, _, error) = admin(hosts[0], "resolve");
