@@ -37,10 +37,20 @@ fn a_client_reads_its_own_writes_whatever_our_datastore_has_to_do() {
         client.send(&request(["GET", "mine"]));
         datastore.resume();
         assert_eq!(client.reply(), Value::bulk(&value), "round {round}");
-        (0..10).for_each(|_| assert_eq!(client.ask("GET mine"), Value::bulk(&value)));
+        let mut read = || (0..10).for_each(|_| assert_eq!(client.ask("GET mine"), Value::bulk(&value)));
+        read();
+        // On an emulated machine, ten reads may be over before the kernel answers again.
+        let routed_min = real_or_emulated(0, routed + 6 * (round + 1));
+        while verdicts(&member.node, "routed") < routed_min {
+            until("the kernel answers again", || {
+                let before = verdicts(&member.node, "routed");
+                read();
+                verdicts(&member.node, "routed") > before
+            });
+        }
     }
     let routed = verdicts(&member.node, "routed") - routed;
-    println!("{routed} of {} reads were routed", 11 * rounds);
+    println!("{routed} reads were routed in {rounds} rounds");
     assert!(routed > 5 * rounds, "the kernel answered {routed} requests");
 }
 

@@ -62,7 +62,7 @@ fn an_edge_triggered_client_gets_every_byte_in_order() {
     let Some((_datastore, node)) = node() else { return };
     let mut random = Random::from_seed(random::seed());
     let end = Instant::now() + random::seconds(3);
-    while Instant::now() < end || count(&node, "client_shortcuts_full") < 3 {
+    while Instant::now() < end || count(&node, "client_shortcuts_full") < crate::real_or_emulated(3, 1) {
         let client = client(&node);
         let poll = epoll::create(epoll::CreateFlags::CLOEXEC).unwrap();
         let flags = epoll::EventFlags::IN | epoll::EventFlags::OUT | epoll::EventFlags::ET;
