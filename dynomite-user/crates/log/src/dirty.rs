@@ -166,7 +166,7 @@ impl DirtyKeys {
         self.keys.get_key_value(key).filter(|(_, dirty)| dirty.is_recorded).into_iter().flat_map(|(key, dirty)| {
             let extended = (dirty.extended_to != 0).then(|| Record::Extended(key.clone(), dirty.extended_to));
             let refused = self.refused.get(key).cloned().map(Record::Refused);
-            std::iter::once(Record::Doubt(key.clone(), Some(dirty.trouble))).chain(extended).chain(refused)
+            std::iter::once(Record::Dirty(key.clone(), Some(dirty.trouble))).chain(extended).chain(refused)
         })
     }
 }
@@ -215,7 +215,7 @@ impl DirtyKeys {
         self.counts[dirty.trouble as usize] -= 1;
         invariant!(self.counts.iter().sum::<usize>() == self.keys.len(), "each dirty key is counted once");
         if dirty.is_recorded {
-            records.push(&Record::Doubt(key, None));
+            records.push(&Record::Dirty(key, None));
         }
     }
 

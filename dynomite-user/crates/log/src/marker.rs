@@ -13,7 +13,7 @@ const VERSION: u8 = 1;
 pub struct Marker {
     pub lineage: Lineage,
     pub is_whole: bool,
-    /// The replica has stopped in order and without a doubt. So a process without its log may go on from here.
+    /// The replica has stopped in order and without a dirty key. So a process without its log may go on from here.
     pub is_sealed: bool,
     pub applied: Vector,
     pub executed: Option<Executed>,

@@ -35,7 +35,7 @@ fn split_header(file: &[u8]) -> Result<Option<(Version, &[u8])>, NewerFormat> {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Record {
-    /// The first record of a file. The state, the proposed decisions and the doubts follow.
+    /// The first record of a file. The state, the proposed decisions and the dirty keys follow.
     Begin,
     State(Box<State>),
     /// An entry of another replica, or a plain entry of this one.
@@ -46,17 +46,17 @@ pub(crate) enum Record {
     Committed,
     /// Only so many proposed decisions stay.
     Truncated(u64),
-    /// `None` ends the doubt.
-    Doubt(Bytes, Option<Trouble>),
-    /// The doubts of the batches up to here are recorded.
+    /// `None`: the key is no longer dirty.
+    Dirty(Bytes, Option<Trouble>),
+    /// The keys that the batches up to here have made dirty are recorded.
     Applied(Vector),
     /// Another replica has logged these entries. `None`: its datastore needs a rebuild.
     Delivered(NodeId, Option<Vector>),
     /// The process has ended in order, and has synced all records before this one.
     Closed,
-    /// The `extended_to` of the doubt in the previous record.
+    /// The key of the previous record may have expired before an extension to this deadline.
     Extended(Bytes, u64),
-    /// The datastore has refused a write of the key of that doubt.
+    /// The datastore has refused a write of that key.
     Refused(Bytes),
     /// The history that the log stands for without having its entries.
     Parent(Vector),
@@ -167,7 +167,7 @@ pub struct Recovered {
     pub(crate) state: Option<State>,
     pub(crate) entries: Vec<Arc<Entry>>,
     pub(crate) proposed: VecDeque<Arc<Entry>>,
-    pub(crate) doubts: BTreeMap<Bytes, RecordedKey>,
+    pub(crate) dirty: BTreeMap<Bytes, RecordedKey>,
     pub(crate) parent: Vector,
     pub(crate) applied: Vector,
     pub(crate) delivered: BTreeMap<NodeId, Option<Vector>>,
@@ -215,20 +215,20 @@ impl Recovered {
     fn add(&mut self, record: Record) {
         self.is_closed = record == Record::Closed;
         match record {
-            Record::Begin => (self.proposed, self.doubts) = Default::default(),
+            Record::Begin => (self.proposed, self.dirty) = Default::default(),
             Record::State(state) => (self.tokens, self.state) = (TokenSet::new(state.ranges.clone()), Some(*state)),
             Record::Entry(entry) => self.entries.push(entry),
             Record::Proposed(entry) => self.proposed.push_back(entry),
             Record::Committed => self.entries.extend(self.proposed.pop_front()),
             Record::Truncated(len) => self.proposed.truncate(len as usize),
-            Record::Doubt(key, Some(trouble)) => {
-                self.doubts.insert(key, RecordedKey { trouble, extended_to: 0, is_refused: false });
+            Record::Dirty(key, Some(trouble)) => {
+                self.dirty.insert(key, RecordedKey { trouble, extended_to: 0, is_refused: false });
             }
-            Record::Refused(key) => _ = self.doubts.entry(key).and_modify(|doubt| doubt.is_refused = true),
+            Record::Refused(key) => _ = self.dirty.entry(key).and_modify(|key| key.is_refused = true),
             Record::Extended(key, deadline) => {
-                self.doubts.entry(key).and_modify(|doubt| doubt.extended_to = deadline);
+                self.dirty.entry(key).and_modify(|key| key.extended_to = deadline);
             }
-            Record::Doubt(key, None) => _ = self.doubts.remove(&key),
+            Record::Dirty(key, None) => _ = self.dirty.remove(&key),
             Record::Applied(applied) => self.applied = applied,
             Record::Delivered(id, applied) => _ = self.delivered.insert(id, applied),
             Record::Parent(parent) => self.parent = parent,
@@ -254,7 +254,7 @@ mod tests {
             decision: None,
             effects: "e".into(),
         };
-        for record in [Record::Begin, Record::Entry(entry.into()), Record::Doubt("k".into(), Some(Trouble::Lacks))] {
+        for record in [Record::Begin, Record::Entry(entry.into()), Record::Dirty("k".into(), Some(Trouble::Lacks))] {
             record.encode(&mut file);
         }
         file
@@ -266,22 +266,22 @@ mod tests {
         for len in HEADER.len()..file.len() {
             let mut recovered = Recovered::default();
             recovered.read(&file[..len]).unwrap();
-            assert!(!recovered.is_damaged && recovered.doubts.is_empty(), "{len}");
+            assert!(!recovered.is_damaged && recovered.dirty.is_empty(), "{len}");
         }
         let mut recovered = Recovered::default();
         assert_eq!(recovered.read(&file), Ok(Vector::of(Origin(7), 1)));
-        assert_eq!((recovered.doubts.len(), recovered.is_damaged), (1, false));
+        assert_eq!((recovered.dirty.len(), recovered.is_damaged), (1, false));
     }
 
     #[test]
     fn a_cut_frame_leaves_none_of_its_records() {
         let mut frame = Frame::default();
-        ["a", "b"].into_iter().for_each(|key| frame.push(&Record::Doubt(key.into(), Some(Trouble::Tainted))));
+        ["a", "b"].into_iter().for_each(|key| frame.push(&Record::Dirty(key.into(), Some(Trouble::Tainted))));
         let file = [HEADER, &frame.finish().unwrap()].concat();
         for len in HEADER.len()..=file.len() {
             let mut recovered = Recovered::default();
             recovered.read(&file[..len]).unwrap();
-            assert_eq!((recovered.doubts.len(), recovered.is_damaged), (if len < file.len() { 0 } else { 2 }, false));
+            assert_eq!((recovered.dirty.len(), recovered.is_damaged), (if len < file.len() { 0 } else { 2 }, false));
         }
     }
 
@@ -297,7 +297,7 @@ mod tests {
     fn a_file_of_version_2_is_read() {
         let mut recovered = Recovered::default();
         recovered.read(b"dynomite log 2\n\x05\x00\x00\x00\x06\x01\x6b\x01\x01\x32\xe6\xfc\xb1").unwrap();
-        assert_eq!((recovered.doubts[&b"k"[..]].trouble, recovered.is_damaged), (Trouble::Lacks, false));
+        assert_eq!((recovered.dirty[&b"k"[..]].trouble, recovered.is_damaged), (Trouble::Lacks, false));
     }
 
     #[test]

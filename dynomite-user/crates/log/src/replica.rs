@@ -172,6 +172,7 @@ impl Replica {
             Message::VoteAfter { term, origin, entries } => {
                 self.election.on_vote(Voter(from, origin), (term, false), entries, &mut self.store, cx);
             }
+            Message::Append(append) if append.base.stream == self.stream.origin() => {}
             Message::Append(append) => self.election.on_append(from, append, cx),
             Message::Appended(appended) => self.election.on_appended(from, appended),
             Message::Suspects { keys } => self.on_suspects(&keys, cx),

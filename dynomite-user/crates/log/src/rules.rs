@@ -13,7 +13,7 @@ pub enum Rule {
     Skip,
     /// After a late overwrite the later effects are executed again.
     Redo,
-    /// A late effect that does not commute puts its key in doubt.
+    /// A late effect that does not commute makes its key dirty.
     Doubt,
     /// A replica compares what it finds under a key with what the origin found.
     Probe,
@@ -31,9 +31,9 @@ pub enum Rule {
     Majority,
     /// A read waits until a majority has confirmed its leader.
     ReadRound,
-    /// A replica confirms nothing of a term before the one that it has granted.
+    /// A replica confirms nothing of a term before the one in which it has voted.
     Fence,
-    /// A term is granted only to a replica whose decisions are at least as recent.
+    /// A vote goes only to a replica whose decisions are at least as recent.
     Position,
     /// A replica that has executed a void decision copies its keys.
     Void,

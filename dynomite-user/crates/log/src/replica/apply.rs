@@ -48,7 +48,7 @@ pub enum Step {
         is_concurrent: bool,
         overwrites: bool,
     },
-    /// The key has the value of an image, and afterwards the doubt of its sender.
+    /// The key has the value of an image, and afterwards the trouble of its sender.
     Restored {
         key: Bytes,
         trouble: Option<Trouble>,
@@ -426,7 +426,7 @@ impl Replica {
                 }
                 Step::Survivor { key, extended_to } => {
                     let has_extension = match (integer(reply), i64::try_from(*extended_to)) {
-                        // A void write may have changed the deadline again. The doubts of a rebuild are not recorded.
+                        // A void write may have changed the deadline again. The dirty keys of a rebuild are not recorded.
                         (Some(-1..), _) if self.dirty.get(key).is_some_and(|dirty| dirty.is_recorded()) => true,
                         (Some(here), Ok(deadline)) => here >= deadline,
                         (here, _) => here == Some(-1),

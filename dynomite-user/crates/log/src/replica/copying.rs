@@ -1,4 +1,4 @@
-//! Ends doubts. A replica logs an image of a key that differs, and asks another replica for a key that it lacks.
+//! Repairs dirty keys. A replica logs an image of a key that differs, and asks another replica for a key that it lacks.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -21,10 +21,10 @@ use crate::position::{NodeId, Vector};
 use crate::scan::{START, STEP, Scan};
 use crate::view::View;
 
-/// A replica logs an image this long after its doubt, and a turn later for each replica before it. Usually only one does.
+/// A replica logs an image this long after its key has become dirty, and a turn later for each replica before it. Usually only one does.
 const IMAGE_DELAY: Duration = Duration::from_millis(150);
 const IMAGE_TURN: Duration = Duration::from_millis(120);
-/// The doubts are searched for due images so often.
+/// The dirty keys are searched for due images so often.
 const IMAGE_PERIOD: Duration = Duration::from_millis(20);
 /// The number of keys in one batch adapts, so that their values have about this size.
 const BYTES_WANTED: usize = 2 << 20;

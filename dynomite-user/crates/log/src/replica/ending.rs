@@ -75,9 +75,9 @@ impl Replica {
         if self.phase.is_whole() {
             // The datastore has the decisions that this replica has proposed, and it is open whether they count.
             let open = self.election.proposed().iter().flat_map(|entry| entry.effects()).filter(Effect::has_key);
-            let doubts = self.dirty.iter().map(|(key, _)| key.clone()).chain(open.map(|effect| effect.key));
+            let dirty = self.dirty.iter().map(|(key, _)| key.clone()).chain(open.map(|effect| effect.key));
             let unapplied = self.keys_beyond(&self.applied, |entry| !is_made_here(entry));
-            missed.push((view.id, unapplied.map(|keys| keys.into_iter().chain(doubts).collect())));
+            missed.push((view.id, unapplied.map(|keys| keys.into_iter().chain(dirty).collect())));
         }
         let datastore = match self.phase.is_whole() {
             true if !self.identity.has_strangers() => Left::Whole,

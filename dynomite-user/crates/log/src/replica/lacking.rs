@@ -55,8 +55,8 @@ impl Replica {
 
     /// Returns the keys that a script must not use. A key that may only have been evicted is not among them.
     fn lacking_keys<'a>(&'a self, view: &'a View) -> impl Iterator<Item = (&'a Bytes, &'a DirtyKey)> {
-        let doubts = self.dirty.iter().take_while(|_| self.wants_keys());
-        doubts.filter(|(key, dirty)| {
+        let dirty = self.dirty.iter().take_while(|_| self.wants_keys());
+        dirty.filter(|(key, dirty)| {
             dirty.is_recorded() && (self.dirty.refused().contains(*key) || self.dirty.awaits_copy(key, view))
         })
     }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | the marker is behind the log | applies the entries again from there |
 //! | lost replies to the effects of other replicas | asks for those keys; keeps its values if all others lack them |
-//! | the marker is one own entry ahead | doubts the keys of that unlogged batch, whose names the datastore has |
+//! | the marker is one own entry ahead | marks the keys of that unlogged batch as dirty; the datastore has their names |
 //! | no files, and a sealed marker | continues from the marker |
 //! | the marker is missing, too old, or older than a copied key | rebuilds the datastore |
 //! | the marker has several decisions that the log has lost | rebuilds the datastore |
@@ -47,7 +47,7 @@ const QUESTIONS: usize = 8;
 impl Replica {
     pub fn open(recovered: Recovered, cx: &mut Context) -> Replica {
         let is_first = *recovered.tokens() != cx.tokens;
-        let Recovered { state, entries, proposed, doubts, applied, delivered, mut parent, mut is_damaged, .. } =
+        let Recovered { state, entries, proposed, dirty, applied, delivered, mut parent, mut is_damaged, .. } =
             recovered;
         let log = cx.random.u64(..);
         let identity = match &state {
@@ -67,7 +67,7 @@ impl Replica {
             rivals: Default::default(),
             stream: OwnStream::default(),
             phase: Phase::new(is_whole),
-            dirty: DirtyKeys::recover(doubts.into_iter().filter(|(key, _)| is_own(key)), cx.now),
+            dirty: DirtyKeys::recover(dirty.into_iter().filter(|(key, _)| is_own(key)), cx.now),
             store: Default::default(),
             election: Election::new(origin, voted, base),
             streams: Default::default(),

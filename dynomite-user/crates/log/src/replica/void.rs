@@ -82,7 +82,7 @@ impl Replica {
         self.speculation.executed.filter(|executed| executed.number > self.store.logged().get(executed.stream))
     }
 
-    /// Call this in the step that has replaced decisions, so that the files get their doubts in the same frame.
+    /// Call this in the step that has replaced decisions, so that the files get their dirty keys in the same frame.
     pub(super) fn take_void(&mut self, cx: &mut Context) {
         let mut void = self.election.take_void();
         // Each one lowers `executed`, so the last one goes first.
@@ -112,7 +112,7 @@ impl Replica {
             match effect.head.kind {
                 Kind::Flush => self.lose_wholeness("a flush of its datastore was not confirmed", cx),
                 Kind::Message => {}
-                // The image has ended a doubt here, and no other replica gets it.
+                // The image has cleaned the key here, and no other replica gets it.
                 Kind::Image => self.mark_dirty(&effect.key, Trouble::Differs, cx),
                 _ => self.mark_dirty(&effect.key, Trouble::Tainted, cx),
             }
