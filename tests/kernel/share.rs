@@ -72,8 +72,6 @@ fn other_requests_leave_a_flow_in_place() {
 
 #[test]
 fn keys_of_other_nodes_leave_a_flow_in_place() {
-    // With `replication: log` in one rack, `mode: required` refuses the start.
-    let small = (Shape::redis(1, 1, 2).line("replication: log"), "kernel: {mode: auto, busy_clients_max: 1000000}");
-    let (shape, kernel) = real_or_emulated((Shape::log(1, 2, 3), FORCED), small);
-    check(shape, kernel, &[("several nodes in a rack", "default", |client, number| write(client, number, 100))]);
+    let shape = real_or_emulated(Shape::log(1, 2, 3), Shape::redis(1, 1, 2).line("replication: log"));
+    check(shape, FORCED, &[("several nodes in a rack", "default", |client, number| write(client, number, 100))]);
 }

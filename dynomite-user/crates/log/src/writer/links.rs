@@ -104,7 +104,7 @@ impl Writer {
             Message::Ending(ending) => self.links.links.entry(through).or_default().ending = ending,
             _ if !self.versions.understands(through) => {}
             _ if envelope.to == self.cx.id => {
-                self.deliver(through, Envelope { message: envelope.message.received(), ..envelope })
+                self.deliver(through, Envelope { message: envelope.message.received(), ..envelope });
             }
             _ if envelope.from == through && self.links.links.contains_key(&envelope.to) => {
                 self.out.messages.push((envelope.to, envelope));
