@@ -36,6 +36,7 @@ impl Files {
 impl World {
     /// The host loses what was not synced, or its whole disk.
     pub fn lose_files(&mut self, at: usize, keeps_synced: bool) {
+        self.meter.on_log_lost();
         let node = &mut self.nodes[at];
         node.boot += 1;
         node.files.0.values_mut().flatten().for_each(|File(bytes, synced, _)| Rc::make_mut(bytes).truncate(*synced));

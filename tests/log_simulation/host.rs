@@ -73,6 +73,7 @@ impl World {
 
     /// Sends FLUSHDB directly to the datastore, or FLUSHALL for `None`.
     pub fn flush_datastore(&mut self, at: usize, database: Option<u8>) {
+        self.meter.on_loss();
         self.nodes[at].datastore.flush(database);
     }
 
@@ -109,12 +110,19 @@ impl World {
     fn evict_where(&mut self, at: usize, is_meant: impl Fn(u8, &[u8]) -> bool) -> bool {
         let mut keys = self.evictable(at);
         keys.retain(|(database, key)| is_meant(*database, key));
-        keys.iter().for_each(|(database, key)| self.nodes[at].datastore.delete(*database, key));
+        for (database, key) in &keys {
+            self.nodes[at].datastore.delete(*database, key);
+            match *database {
+                OWN_DATABASE => self.meter.on_loss(),
+                _ => self.meter.on_eviction(key),
+            }
+        }
         !keys.is_empty()
     }
 
     /// The operator orders a rebuild. Returns false if the node is down, or reaches no complete replica.
     pub fn rebuild(&mut self, at: usize) -> bool {
+        self.meter.on_loss();
         let node = &mut self.nodes[at];
         let has_begun = node.writer.as_mut().is_some_and(Writer::rebuild);
         node.worker.iter_mut().zip(&node.writer).for_each(|(worker, writer)| worker.set_readable(writer.is_readable()));

@@ -10,6 +10,7 @@ mod clients;
 mod conditions;
 #[cfg(test)]
 mod copies;
+mod cost;
 mod datastore;
 mod disk;
 #[cfg(test)]

@@ -38,6 +38,14 @@ pub struct End {
     is_ended: bool,
 }
 
+/// A summary of a node's links. Most milliseconds need no look at them.
+#[derive(Default)]
+pub struct Traffic {
+    /// No message arrives and no link ends before this time.
+    arrives_at: u64,
+    may_have_unsent: bool,
+}
+
 impl World {
     /// Closes the links of a process that has ended.
     pub fn close_links(&mut self, at: usize, is_noticed: bool) {
@@ -45,11 +53,13 @@ impl World {
         peers.into_iter().for_each(|peer| self.drain_link(at, peer, SOCKET_BYTES));
         for peer in std::mem::take(&mut self.nodes[at].links).into_keys() {
             self.nodes[peer].links.get_mut(&at).into_iter().for_each(|end| end.is_ended |= is_noticed);
+            self.nodes[peer].traffic.arrives_at = 0;
         }
     }
 
     /// The writer closes all its links.
     pub fn drop_links(&mut self, at: usize) {
+        self.meter.on_fault();
         let node = &mut self.nodes[at];
         node.writer.iter_mut().for_each(|writer| node.links.values().for_each(|end| writer.on_link_lost(end.peer)));
         self.close_links(at, true);
@@ -89,7 +99,9 @@ impl World {
     /// Passes the messages that have arrived to the writer.
     pub fn receive(&mut self, at: usize) {
         let (now, node, mut lost) = (self.now, &mut self.nodes[at], Vec::new());
-        let Some(writer) = &mut node.writer else { return };
+        let is_due = node.traffic.arrives_at <= now || now.is_multiple_of(50);
+        let (Some(writer), true) = (&mut node.writer, is_due) else { return };
+        node.traffic.arrives_at = u64::MAX;
         let expected = now.is_multiple_of(50).then(|| writer.expected());
         for (peer, end) in &mut node.links {
             let is_cut = self.cuts.contains(&(*peer, at));
@@ -102,6 +114,8 @@ impl World {
                 }
                 (end.heard, node.has_news) = (now, true);
             }
+            let next = if end.is_ended { 0 } else { end.queue.front().map_or(u64::MAX, |(due, _)| *due) };
+            node.traffic.arrives_at = node.traffic.arrives_at.min(next);
             if expected.as_ref().is_some_and(|expected| !expected.contains(&end.peer)) {
                 end.heard = now;
             }
@@ -124,6 +138,7 @@ impl World {
         self.nodes[at].links.remove(&peer);
         self.nodes[at].has_news = true;
         self.nodes[peer].links.get_mut(&at).into_iter().for_each(|end| end.is_ended = true);
+        self.nodes[peer].traffic.arrives_at = 0;
     }
 
     pub fn transmit(&mut self, at: usize, messages: Vec<(NodeId, Envelope)>) {
@@ -144,21 +159,27 @@ impl World {
             if node.bandwidth.is_none() && end.outbox.is_empty() {
                 self.deliver(at, to, delay, bytes);
             } else {
-                end.unsent += bytes.len();
+                (end.unsent, node.traffic.may_have_unsent) = (end.unsent + bytes.len(), true);
                 end.outbox.push_back(Outgoing { envelope, left: bytes.len(), delay });
             }
         }
     }
 
     fn deliver(&mut self, from: usize, to: usize, delay: u64, bytes: Vec<u8>) {
-        if let Some(end) = self.nodes[to].links.get_mut(&from) {
+        let node = &mut self.nodes[to];
+        if let Some(end) = node.links.get_mut(&from) {
+            node.traffic.arrives_at = node.traffic.arrives_at.min(self.now + delay);
             end.queue.push_back((self.now + delay, bytes));
         }
     }
 
     /// Sends the bytes of one millisecond. As with TCP, the links share the bandwidth equally, and one that is cut takes none.
     pub fn drain_links(&mut self, at: usize) {
-        let node = &self.nodes[at];
+        let node = &mut self.nodes[at];
+        node.traffic.may_have_unsent = node.traffic.may_have_unsent && node.links.values().any(|end| end.unsent > 0);
+        if !node.traffic.may_have_unsent {
+            return;
+        }
         let is_active = |(to, end): &(&usize, &End)| end.unsent > 0 && !self.cuts.contains(&(at, **to));
         let mut active: Vec<_> = node.links.iter().filter(is_active).map(|(to, end)| (end.unsent, *to)).collect();
         let until = |millis: u64| node.bandwidth.map(|bandwidth| (bandwidth * millis / 1000) as usize);

@@ -17,6 +17,7 @@ pub fn idle_cost(nodes: u32) -> Result<Cost, String> {
     if !world.is_settled(true) {
         return Err("the replicas do not become ready".to_owned());
     }
+    crate::cost::check(&world).map_err(|violation| violation.to_string())?;
     world.nodes.iter_mut().for_each(|node| (node.sent, node.busy) = ((0, 0), Some(Duration::ZERO)));
     world.run(1000 * SECONDS);
     let count = world.nodes.len() as u64 * SECONDS;

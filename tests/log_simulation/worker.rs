@@ -19,7 +19,8 @@ pub struct Worker {
     real: RealWorker<InMemory>,
     /// The connection of each client.
     clients: BTreeMap<usize, StreamId>,
-    datastores: Vec<StreamId>,
+    /// The connections to the datastore, each with its database.
+    datastores: Vec<(StreamId, usize)>,
     /// The commands that wait for a busy datastore.
     to_datastore: VecDeque<(StreamId, Vec<u8>)>,
     is_readable: bool,
@@ -69,6 +70,10 @@ impl Worker {
         }
     }
 
+    pub fn has_work(&self) -> bool {
+        self.has_news || self.waits_for_datastore()
+    }
+
     pub fn waits_for_datastore(&self) -> bool {
         !self.to_datastore.is_empty()
     }
@@ -94,10 +99,10 @@ impl Worker {
                     (StreamOutput::Bytes(bytes), Some(client)) => replies.push((client, bytes)),
                     (output, Some(client)) => panic!("client {client} gets {output:?}"),
                     (StreamOutput::Dial(Address::Unix(_)), None) => {
-                        self.datastores.push(stream);
+                        self.datastores.push((stream, 0));
                         self.input(stream, Input::Connected);
                     }
-                    (StreamOutput::Bytes(bytes), None) if self.datastores.contains(&stream) => {
+                    (StreamOutput::Bytes(bytes), None) if self.datastores.iter().any(|(own, _)| *own == stream) => {
                         self.to_datastore.push_back((stream, bytes));
                         work += self.ask(&mut datastore);
                     }
@@ -112,8 +117,10 @@ impl Worker {
         let mut all = Work::default();
         while let Some((datastore, millis)) = datastore
             && let Some((stream, commands)) = self.to_datastore.pop_front()
+            // A stream's id may be used again.
+            && let Some((_, selected)) = self.datastores.iter_mut().rfind(|(own, _)| *own == stream)
         {
-            let (replies, work) = datastore.serve(&commands, *millis);
+            let (replies, work) = datastore.serve(selected, &commands, *millis);
             self.input(stream, Input::Bytes(&replies));
             all += work;
         }

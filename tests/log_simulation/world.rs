@@ -8,9 +8,10 @@ use dynomite_log::{Output, Settings, Version, Writer};
 use dynomite_protocol::Database;
 use dynomite_ring::{HashTag, Partitioner, PeerId};
 
+use crate::cost::Meter;
 use crate::datastore::{Datastore, Policy, Work};
 use crate::disk::Files;
-use crate::network::End;
+use crate::network::{End, Traffic};
 use crate::ring::Place;
 use crate::worker::Worker;
 
@@ -63,6 +64,8 @@ pub struct Node {
     pub files: Files,
     pub boot: u64,
     is_connected: bool,
+    /// The database of that connection.
+    selected: usize,
     /// Batches on their way to the datastore, and replies on their way back.
     pub to_datastore: VecDeque<Vec<u8>>,
     from_datastore: Vec<u8>,
@@ -70,6 +73,7 @@ pub struct Node {
     pub has_news: bool,
     /// By the node at the other end.
     pub links: BTreeMap<usize, End>,
+    pub traffic: Traffic,
     /// The bytes a second that it can send on all links together. `None`: there is no limit.
     pub bandwidth: Option<u64>,
     /// The messages and bytes that it has sent, and the time of its writer if that is measured.
@@ -102,6 +106,7 @@ pub struct World {
     pub deaths: Vec<usize>,
     pub bytes_max: usize,
     pub jitter: u64,
+    pub meter: Meter,
 }
 
 fn settings() -> Settings {
@@ -137,8 +142,9 @@ impl World {
             |place| Node { place, datastore: Datastore::new(random.u64(..)), is_datastore_up: true, ..Node::default() };
         let nodes = places.into_iter().map(node).collect();
         let (jitter, bytes_max) = ([1, 4, 30][random.usize(..3)], [64 << 20, 2 << 20][random.usize(..2)]);
-        let (cuts, replies, deaths) = Default::default();
-        let mut world = World { random, now: 0, nodes, cuts, replies, deaths, bytes_max, jitter };
+        let (cuts, replies, deaths, meter) = Default::default();
+        let mut world = World { random, now: 0, nodes, cuts, replies, deaths, bytes_max, jitter, meter };
+        world.run_meter();
         (0..world.nodes.len()).for_each(|node| world.start(node));
         world
     }
@@ -175,6 +181,9 @@ impl World {
     pub fn kill(&mut self, at: usize, is_noticed: bool) {
         let node = &mut self.nodes[at];
         (node.writer, node.worker, node.place.moves, node.place.leaves) = (None, None, None, false);
+        if node.is_memory_only {
+            self.meter.on_log_lost();
+        }
         self.deaths.push(at);
         self.disconnect(at);
         self.close_links(at, is_noticed);
@@ -182,17 +191,25 @@ impl World {
 
     /// Ends the connection to the datastore. Batches on their way may be executed all the same.
     pub fn disconnect(&mut self, at: usize) {
+        self.meter.on_connection_lost();
+        self.close_connection(at);
+    }
+
+    /// The same by the writer's own decision, which allows no further cost.
+    fn close_connection(&mut self, at: usize) {
         let (millis, node) = (self.wall_millis(at), &mut self.nodes[at]);
         for batch in node.to_datastore.drain(..).take_while(|_| self.random.bool()) {
-            node.work += node.datastore.serve(&batch, millis).1;
+            node.work += node.datastore.serve(&mut node.selected, &batch, millis).1;
         }
         node.from_datastore.clear();
+        node.selected = 0;
         if std::mem::take(&mut node.is_connected) {
             node.writer.iter_mut().for_each(Writer::on_datastore_lost);
         }
     }
 
     pub fn send(&mut self, at: usize, client: usize, bytes: &[u8]) {
+        self.meter.on_requests(at, client, bytes);
         let moment = self.moment(at);
         self.nodes[at].worker.iter_mut().for_each(|worker| worker.send(client, bytes, moment));
     }
@@ -206,8 +223,10 @@ impl World {
 
     pub fn step(&mut self) {
         self.now += 1;
+        self.run_meter();
+        let is_traced = tracing::enabled!(tracing::Level::ERROR);
         for at in 0..self.nodes.len() {
-            let _span = tracing::info_span!("", ms = self.now, node = at).entered();
+            let _span = is_traced.then(|| tracing::info_span!("", ms = self.now, node = at).entered());
             self.run_datastore(at);
             if self.nodes[at].paused_until <= self.now {
                 self.run_writer(at);
@@ -233,18 +252,20 @@ impl World {
             (node.is_dumping, node.dumps) = (true, node.dumps + 1);
             node.datastore_paused_until = self.now + node.dump_millis;
         }
+        if node.to_datastore.is_empty() {
+            return;
+        }
         // Redis serves its connections in turn.
         let is_turn_of_worker =
             node.paused_until <= self.now && node.worker.as_ref().is_some_and(Worker::waits_for_datastore);
         if node.datastore_paused_until <= self.now
-            && !node.to_datastore.is_empty()
             && !node.is_datastore_busy(self.now)
             && !is_turn_of_worker
             && self.random.u8(..3) > 0
             && let Some(batch) = node.to_datastore.pop_front()
         {
             node.is_dumping = false;
-            let (mut replies, work) = node.datastore.serve(&batch, millis);
+            let (mut replies, work) = node.datastore.serve(&mut node.selected, &batch, millis);
             node.add_work(work, self.now);
             node.from_datastore.append(&mut replies);
             node.replies_at = node.works_until / 1000;
@@ -253,10 +274,12 @@ impl World {
 
     fn run_worker(&mut self, at: usize) {
         let (moment, millis, node) = (self.moment(at), self.wall_millis(at), &mut self.nodes[at]);
+        let answered = self.replies.len();
         let is_free = !node.is_datastore_busy(self.now);
         let (Some(writer), Some(worker)) = (&mut node.writer, &mut node.worker) else { return };
         let (submissions, work) =
             worker.run(is_free.then_some((&mut node.datastore, millis)), &mut self.replies, moment);
+        self.replies[answered..].iter().for_each(|(client, reply)| self.meter.on_reply(*client, reply.len()));
         node.has_news |= !submissions.is_empty();
         submissions.into_iter().for_each(|submission| writer.submit(submission));
         node.add_work(work, self.now);
@@ -266,7 +289,9 @@ impl World {
         let (now, moment, wall) = (self.now, self.moment(at), self.wall_millis(at) * 1000);
         let Some(writer) = &mut self.nodes[at].writer else { return };
         writer.set_time(moment, wall);
-        self.run_worker(at);
+        if self.nodes[at].worker.as_ref().is_some_and(Worker::has_work) {
+            self.run_worker(at);
+        }
         let node = &mut self.nodes[at];
         let Some(writer) = &mut node.writer else { return };
         if !writer.is_open() && (!node.is_disk_full || node.is_memory_only) {
@@ -313,7 +338,7 @@ impl World {
             return self.drop_links(at);
         }
         if output.closes_datastore {
-            self.disconnect(at);
+            self.close_connection(at);
         } else if !output.to_datastore.is_empty() && self.nodes[at].is_connected {
             self.nodes[at].to_datastore.push_back(output.to_datastore);
         }

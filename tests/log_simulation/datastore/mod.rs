@@ -92,6 +92,8 @@ pub struct Datastore {
     /// The source of `math.random`.
     random: fastrand::Rng,
     work: Work,
+    /// When the meter of the cost has last looked at it. A datastore that replaces another one has an earlier time.
+    pub seen_at: u64,
     pub policy: Policy,
     /// It refuses writes, as after a failure of its disk.
     pub is_refusing: bool,
@@ -138,13 +140,14 @@ impl Datastore {
     }
 
     fn without_databases() -> Datastore {
-        let (databases, scripts, millis, work, policy, is_refusing, is_full) = Default::default();
+        let (databases, scripts, millis, work, seen_at, policy, is_refusing, is_full) = Default::default();
         Datastore {
             databases,
             scripts,
             millis,
             random: fastrand::Rng::with_seed(0),
             work,
+            seen_at,
             policy,
             is_refusing,
             is_full,
@@ -156,17 +159,18 @@ impl Datastore {
         Datastore { scripts: BTreeMap::new(), ..self.clone() }
     }
 
-    /// Executes the bytes of one write to the connection, and returns the replies.
+    /// Executes the bytes of one write to a new connection, and returns the replies.
     #[cfg(test)]
     pub fn execute(&mut self, commands: &[u8], millis: u64) -> Vec<u8> {
-        self.serve(commands, millis).0
+        self.serve(&mut 0, commands, millis).0
     }
 
-    /// Executes the bytes of one write to the connection. Returns the replies, and the work for them. The clock stands still.
-    pub fn serve(&mut self, commands: &[u8], millis: u64) -> (Vec<u8>, Work) {
+    /// Executes the bytes of one write to a connection, whose database is `selected`. The clock stands still meanwhile.
+    /// Returns the replies, and the work for them.
+    pub fn serve(&mut self, selected: &mut usize, commands: &[u8], millis: u64) -> (Vec<u8>, Work) {
         self.set_clock(millis);
         self.work = Work::default();
-        let (mut out, mut selected, mut is_aborted) = (Vec::new(), 0, false);
+        let (mut out, mut is_aborted) = (Vec::new(), false);
         let mut queued: Option<Vec<Vec<&[u8]>>> = None;
         for words in frames(commands).map(|frame| Arguments::of(frame).collect::<Vec<_>>()) {
             match (upper(words[0], &mut [0; 24]), &mut queued) {
@@ -181,7 +185,7 @@ impl Datastore {
                 (b"EXEC", _) => {
                     let queued = queued.take().unwrap_or_default();
                     encode::array_head(queued.len(), &mut out);
-                    queued.iter().for_each(|words| self.run(words, &mut selected, &mut out));
+                    queued.iter().for_each(|words| self.run(words, selected, &mut out));
                 }
                 (name, queued) if self.is_full && (queued.is_some() || has_flag(name, "denyoom")) => {
                     is_aborted = queued.is_some();
@@ -195,7 +199,7 @@ impl Datastore {
                     queued.push(words);
                     out.extend_from_slice(b"+QUEUED\r\n");
                 }
-                (_, None) => self.run(&words, &mut selected, &mut out),
+                (_, None) => self.run(&words, selected, &mut out),
             }
         }
         (out, self.work)

@@ -1,0 +1,113 @@
+//! The check accepts ordinary requests, and names each known fault. When a fault is fixed, its case must expect `None`.
+
+use dynomite_tests::resp::{request, words};
+
+use super::{Cause, check};
+use crate::shards::ask;
+use crate::world::World;
+
+fn start(racks: &[usize]) -> World {
+    let mut world = World::new(fastrand::Rng::with_seed(1), racks);
+    world.bytes_max = 64 << 20;
+    for at in 0..world.nodes.len() {
+        world.kill(at, true);
+        world.start(at);
+    }
+    world.run(7000);
+    assert!(world.is_settled(true));
+    world
+}
+
+fn cause(world: &mut World) -> Option<Cause> {
+    world.run(2000);
+    assert!(world.replies.iter().all(|(_, reply)| !reply.starts_with(b"-")));
+    check(world).inspect_err(|violation| println!("{violation}")).err().map(|violation| violation.cause)
+}
+
+/// Writes one value at `dc_quorum`.
+fn cause_of_set(bytes: usize, bandwidth: Option<u64>) -> Option<Cause> {
+    let mut world = start(&[3]);
+    world.nodes.iter_mut().for_each(|node| node.bandwidth = bandwidth);
+    let leader = world.leader().unwrap();
+    ask(&mut world, leader, 0, "DYNO_CONFIG:CONN_CONSISTENCY dc_quorum");
+    world.send(leader, 0, &request(["SET", "k", &"x".repeat(bytes)]));
+    cause(&mut world)
+}
+
+#[test]
+fn a_large_decision_is_sent_again_only_on_a_limited_link() {
+    assert_eq!(cause_of_set(1000, Some(1_250_000)), None);
+    assert_eq!(cause_of_set(500_000, None), None);
+    assert_eq!(cause_of_set(500_000, Some(1_250_000)), Some(Cause::Resends));
+}
+
+/// Fills a sorted set, and then sends a request through the first and the last node, every 50 ms.
+fn cause_of_writes(racks: &[usize], members: usize, line: impl Fn(usize) -> String) -> Option<Cause> {
+    let mut world = start(racks);
+    let pairs: String = (0..members).map(|member| format!(" 1 m{member}")).collect();
+    ask(&mut world, 0, 0, &format!("ZADD {{k}}0{pairs}"));
+    for number in 0..100 {
+        let at = number % 2 * (world.nodes.len() - 1);
+        world.send(at, at, &words(&line(number)));
+        world.run(if number % 2 == 0 { 1 } else { 49 });
+    }
+    cause(&mut world)
+}
+
+#[test]
+fn concurrent_increments_of_members_copy_their_sorted_set() {
+    let increment = |number| format!("ZINCRBY {{k}}0 1 m{number}");
+    assert_eq!(cause_of_writes(&[1, 1], 3000, |number| format!("ZADD {{k}}0 2 m{number}")), None);
+    assert_eq!(cause_of_writes(&[1, 1], 3000, increment), Some(Cause::WholeKeyCopies));
+}
+
+#[test]
+fn a_rename_copies_its_key() {
+    for (members, expected) in [(1, None), (3000, Some(Cause::WholeKeyCopies))] {
+        let mut world = start(&[3]);
+        ask(&mut world, 0, 0, &format!("SADD {{k}}0{}", (0..members).map(|one| format!(" {one}")).collect::<String>()));
+        assert_eq!(ask(&mut world, 0, 0, "RENAME {k}0 {k}1"), "+OK\r\n");
+        assert_eq!(cause(&mut world), expected);
+    }
+}
+
+#[test]
+fn each_eval_sends_the_recorder_again() {
+    let script = "redis.call('INCR',KEYS[1])";
+    let digest = String::from_utf8(dynomite_protocol::resp::repair::sha(script.as_bytes()).to_vec()).unwrap();
+    let by_digest = |number| if number < 2 { format!("EVAL {script} 1 n") } else { format!("EVALSHA {digest} 1 n") };
+    assert_eq!(cause_of_writes(&[3], 1, by_digest), None);
+    assert_eq!(cause_of_writes(&[3], 1, |_| format!("EVAL {script} 1 n")), Some(Cause::ScriptTexts));
+}
+
+fn filled(racks: &[usize]) -> World {
+    let mut world = start(racks);
+    let pairs: String = (0..200).map(|key| format!(" k{key} {}", "x".repeat(4000))).collect();
+    assert_eq!(ask(&mut world, 0, 0, &format!("MSET{pairs}")), "+OK\r\n");
+    world.run(7000);
+    world
+}
+
+#[test]
+fn a_lost_datastore_may_cost_one_copy() {
+    let mut world = filled(&[3]);
+    world.empty_datastore(1);
+    assert_eq!(cause(&mut world), None);
+    assert!(world.is_settled(true));
+}
+
+#[test]
+fn an_ordered_rebuild_copies_each_key_twice() {
+    let mut world = filled(&[3]);
+    assert!(world.rebuild(1));
+    assert_eq!(cause(&mut world), Some(Cause::DoubleCopies));
+}
+
+#[test]
+fn copies_without_a_fault_are_unexplained() {
+    let mut world = filled(&[3]);
+    assert_eq!(cause(&mut world), None);
+    // Unlike `World::rebuild`, this bypasses the meter.
+    assert!(world.nodes[1].writer.as_mut().unwrap().rebuild());
+    assert_eq!(cause(&mut world), Some(Cause::Unexplained));
+}
