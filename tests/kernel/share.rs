@@ -25,13 +25,12 @@ fn pipeline(client: &mut Client, number: usize) {
     }
 }
 
-/// `kernel`: the line that enables the fast path of the first node.
-fn check(shape: Shape, kernel: &str, rows: &[(&str, &str, Other)]) {
+fn check(shape: Shape, rows: &[(&str, &str, Other)]) {
     let (_alone, users) = (crate::alone(), tempfile::NamedTempFile::new().expect("a file"));
     fs::write(&users, USERS).expect("written");
     let shape = shape.line(&format!("acl_file: {}", users.path().display()));
     let (Some(_), Some(mut cluster)) = (crate::cgroup(), Cluster::start(shape)) else { return };
-    cluster.members[0].node.settings.lines.push(kernel.to_owned());
+    cluster.members[0].node.settings.lines.push(FORCED.to_owned());
     cluster.members[0].node.restart();
     cluster.until_led();
     until("the fast path is on", || cluster.members[0].node.try_stat("route_on") == Some(1));
@@ -67,11 +66,11 @@ fn other_requests_leave_a_flow_in_place() {
         ("a user with ~app:*", "app", |client, number| write(client, number, 100)),
         ("a user with +@read", "reader", |_, _| {}),
     ];
-    check(Shape::log(1, 2, 1), FORCED, &rows);
+    check(Shape::log(1, 2, 1), &rows);
 }
 
 #[test]
 fn keys_of_other_nodes_leave_a_flow_in_place() {
     let shape = real_or_emulated(Shape::log(1, 2, 3), Shape::redis(1, 1, 2).line("replication: log"));
-    check(shape, FORCED, &[("several nodes in a rack", "default", |client, number| write(client, number, 100))]);
+    check(shape, &[("several nodes in a rack", "default", |client, number| write(client, number, 100))]);
 }
