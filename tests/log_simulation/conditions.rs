@@ -38,6 +38,33 @@ fn a_call_never_overtakes_its_connection_and_a_leader_that_lags_hands_over() {
     assert_eq!(wrong.0, "+OK\r\n+OK\r\n");
 }
 
+/// A node acknowledges a write that the leader gets late. Then it loses its datastore, and another node takes its calls.
+fn lock_through_another_node() -> String {
+    let mut world = cluster(&[3], false);
+    // The first of the other racks takes the calls, so that one must not lead.
+    if leader_among(&world, 0..3) == 0 {
+        world.kill(0, true);
+        world.run(1000);
+        world.start(0);
+        world.run(3000);
+    }
+    let leader = leader_among(&world, 1..3);
+    let node = 3 - leader;
+    world.cuts.insert((node, leader));
+    world.send(node, 0, &words("SET lock me"));
+    world.run(20);
+    world.nodes[node].is_datastore_up = false;
+    world.disconnect(node);
+    world.send(node, 0, &words("SET lock other NX"));
+    world.run(2000);
+    replies(&mut world, 0)
+}
+
+#[test]
+fn a_call_follows_the_earlier_write_also_through_another_node() {
+    assert_eq!(with_and_without(Rule::After, lock_through_another_node), ["+OK\r\n$-1\r\n", "+OK\r\n+OK\r\n"]);
+}
+
 /// One follower of the second datacenter gets no entry of the first one, and is the first to stand for election.
 fn read_after_failover() -> String {
     const EACH: &str = "DYNO_CONFIG:CONN_CONSISTENCY dc_each_safe_quorum";

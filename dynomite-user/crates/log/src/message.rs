@@ -135,6 +135,7 @@ impl Message {
     pub fn since(&self) -> Version {
         match self {
             Message::FullReport(..) | Message::VoteAfter { .. } => Version::HISTORIES,
+            Message::Call { route: Route::HomeAfter(_), .. } => Version::HISTORIES,
             _ => Version::OLDEST,
         }
     }
@@ -294,6 +295,19 @@ pub(crate) enum Route {
     Final { term: Term, after: Vector },
     /// The receiver acts as for `Home`, and is the peer of `Call::barrier`.
     Barrier,
+    /// The same as `Home`, and the call follows these entries.
+    HomeAfter(Vector),
+}
+
+impl Route {
+    pub fn home(after: Vector, version: Version) -> Route {
+        if after.is_empty() || version < Version::HISTORIES { Route::Home } else { Route::HomeAfter(after) }
+    }
+
+    /// Returns the entries that the datastore must have before it executes the call.
+    pub fn after(&self) -> Option<&Vector> {
+        if let Route::Final { after, .. } | Route::HomeAfter(after) = self { Some(after) } else { None }
+    }
 }
 
 /// Lets the receiver of a call recognise a repetition.

@@ -121,9 +121,11 @@ impl Replica {
         &self.applied
     }
 
-    /// Returns those of them that this process may have acknowledged alone.
-    pub fn own_applied(&self) -> Vector {
-        Vector::of(self.stream.origin(), self.applied.get(self.stream.origin()))
+    /// Returns those of these entries that another replica can fetch from this one, or has already.
+    pub fn available_part(&self, entries: &Vector) -> Vector {
+        let mut available = entries.clone();
+        available.meet(self.store.logged());
+        available
     }
 
     pub fn is_down(&self) -> bool {

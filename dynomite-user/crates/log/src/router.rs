@@ -20,7 +20,7 @@ use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::{PopFrom, Replay, ScriptUse};
 
 use crate::batch::each_request;
-use crate::call::{Call, Caller, Failure, Outcome, Replies};
+use crate::call::{Call, Caller, Failure, Level, Outcome, Replies};
 use crate::context::{Context, Event};
 use crate::effect::name_in;
 use crate::entry::Term;
@@ -78,6 +78,13 @@ struct Task {
     blocking: Option<Blocking>,
 }
 
+impl Task {
+    /// Returns false if this node only executes the call for the node that has chosen it.
+    fn is_acknowledged_here(&self) -> bool {
+        !matches!(self.route, Some(Route::Final { .. }))
+    }
+}
+
 #[derive(Clone, Default)]
 struct Blocking {
     until: Option<Moment>,
@@ -109,6 +116,8 @@ pub struct Router {
     sent: BTreeMap<u64, u64>,
     applying: Vec<u64>,
     calls_sent: u64,
+    /// The entries behind the writes that this node has acknowledged at `Level::One`. A leader need not have those.
+    acknowledged: Vector,
     pub jobs: VecDeque<Job>,
     /// The scripts that other nodes have got on their present links.
     scripts_sent: BTreeSet<(NodeId, Sha)>,
@@ -206,10 +215,15 @@ impl Router {
             return;
         }
         let choice = choose(&task.call, task.route.as_ref(), replica, cx);
-        let mut after = Vector::default();
+        // The replica that executes the call must have the earlier writes of its client, and whatever has woken a blocking command.
+        let mut after = task.route.as_ref().and_then(Route::after).cloned().unwrap_or_default();
+        if let (Choice::Final(..) | Choice::Home(_), Some(replica)) = (choice, replica) {
+            after.join(&replica.available_part(&self.acknowledged));
+        }
         if let (Choice::Execute(_) | Choice::Final(..), Some(replica)) = (choice, replica) {
-            // The leader must have this node's earlier writes, and whatever has woken a blocking command.
-            after = if task.call.is_cached { replica.applied().clone() } else { replica.own_applied() };
+            if task.call.is_cached && matches!(choice, Choice::Final(..)) {
+                after.join(replica.applied());
+            }
             if let Some(blocking) = &mut task.blocking {
                 if blocking.keys.is_empty() {
                     each_request(&task.call.frames, |request| {
@@ -221,7 +235,8 @@ impl Router {
                         cx.waiters.add(number, kind, &blocking.keys);
                     });
                 }
-                (blocking.is_woken, after, task.since) = (false, replica.applied().clone(), cx.now);
+                after.join(replica.applied());
+                (blocking.is_woken, task.since) = (false, cx.now);
                 task.deadline = cx.now + Duration::from_millis(task.call.timeout.into());
             }
         }
@@ -230,12 +245,12 @@ impl Router {
                 self.has_waiting = true;
                 return task.state = State::Waiting(failure);
             }
-            Choice::Refuse => return self.finish(number, Err(Failure::NoReplica), after, cx),
+            Choice::Refuse => return self.finish(number, Err(Failure::NoReplica), Vector::default(), cx),
             Choice::Bounce => return self.bounce(number, cx),
             Choice::Execute(term) => {
-                let (after, tag) = match (&task.route, task.sender) {
-                    (Some(Route::Final { after, .. }), Sender::Node(_, id)) => (after.clone(), Some(id)),
-                    _ => (Vector::default(), None),
+                let tag = match (&task.route, task.sender) {
+                    (Some(Route::Final { .. }), Sender::Node(_, id)) => Some(id),
+                    _ => None,
                 };
                 let (call, since, deadline) = (task.call.clone(), task.since, task.deadline);
                 self.jobs.push_back(Job {
@@ -252,7 +267,7 @@ impl Router {
             }
             Choice::Final(to, term) => (to, Route::Final { term: term.unwrap_or_default(), after }, term),
             Choice::Home(to) if task.call.barrier.is_some() => (to, Route::Barrier, None),
-            Choice::Home(to) => (to, Route::Home, None),
+            Choice::Home(to) => (to, Route::home(after, cx.version), None),
         };
         self.send(number, to, route, term.zip(replica.map(|replica| replica.store().skips())), cx);
     }
@@ -268,6 +283,9 @@ impl Router {
 
     fn finish(&mut self, number: u64, outcome: Outcome, applied: Vector, cx: &mut Context) {
         let Some(task) = self.close(number, cx) else { return };
+        if outcome.is_ok() && task.call.has_writes && task.call.level == Level::One && task.is_acknowledged_here() {
+            self.acknowledged.join(&applied);
+        }
         // The client learns the cause that its operator can remove.
         let outcome = outcome.map_err(|failure| match failure {
             _ if self.failure != Some(Failure::DiskFailed) => failure,
@@ -352,7 +370,7 @@ impl Router {
             self.close(number, cx);
             return cx.calls.on_answer(node, id, &Message::Answer { id, outcome, applied });
         }
-        let awaits_datastore = !matches!(task.route, Some(Route::Final { .. }))
+        let awaits_datastore = task.is_acknowledged_here()
             && match (task.call.barrier, before) {
                 (Some(_), _) => !is_from_home,
                 (None, State::Sent { .. }) => task.call.has_writes && replica.is_some() && cx.members.is_owner(cx.id),

@@ -25,7 +25,7 @@ pub struct Version(u8);
 impl Version {
     /// Every log begins with this version. A node that announces nothing reads no other one.
     pub const OLDEST: Version = Version(7);
-    /// Reports name the history of a replica, and votes name the entries that the next leader needs.
+    /// Reports name the history of a replica, and votes and calls name the entries that they depend on.
     pub const HISTORIES: Version = Version(8);
     pub const NEWEST: Version = Version::HISTORIES;
 

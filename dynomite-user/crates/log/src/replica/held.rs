@@ -41,9 +41,11 @@ enum Fate {
 impl Replica {
     pub(super) fn answer(&mut self, flight: &Flight, answers: Vec<Replies>, cx: &mut Context) {
         let Some(term) = flight.term else {
-            let done = |(job, replies): (&super::execute::Running, _)| {
-                Event::Done(job.task(), Ok(replies), self.applied.clone())
-            };
+            // An entry follows everything that its origin has applied. Without one, only the reads need those entries.
+            let entries =
+                flight.entry.map_or_else(|| self.applied.clone(), |(stream, number)| Vector::of(stream, number));
+            let done =
+                |(job, replies): (&super::execute::Running, _)| Event::Done(job.task(), Ok(replies), entries.clone());
             return cx.events.extend(flight.jobs.iter().zip(answers).map(done));
         };
         let round = (!flight.has_writes).then(|| (term, self.election.next_round()));

@@ -41,7 +41,7 @@ impl Router {
             .filter(|digest| cx.recorder.find(digest).is_some() && self.scripts_sent.insert((to, *digest)));
         call.scripts = unsent.filter_map(|digest| Some(cx.recorder.find(&digest)?.0.clone())).collect();
         self.calls_sent += 1;
-        let (id, is_home) = (cx.process + self.calls_sent, matches!(route, Route::Home | Route::Barrier));
+        let (id, is_home) = (cx.process + self.calls_sent, !matches!(route, Route::Final { .. }));
         task.state = State::Sent { to, process: cx.peers.process(to), id, is_home, decided };
         task.unlinked_at = None;
         // A call that waits at another node has no deadline, and would keep all later answers there.
