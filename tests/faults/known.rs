@@ -8,11 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::check::Anomaly::{
-    self, Crashed, Differing, Duplicated, GivenTwice, Invented, Lost, Reordered, Stale, Unavailable,
-};
-use crate::random;
-use crate::scenario::Scenario;
+use crate::check::Anomaly::{self, Differing, Duplicated, GivenTwice, Invented, Lost, Reordered, Stale, Unavailable};
 
 pub struct KnownFailure {
     pub scenario: &'static str,
@@ -29,21 +25,12 @@ const fn known(scenario: &'static str, always: &'static [Anomaly], sometimes: &'
     KnownFailure { scenario, always, sometimes, lost_percent_max: 5 }
 }
 
-/// The name of the row for those random scenarios in which a restored host takes writes while it is cut off.
-pub const RANDOM_WITH_SNAPSHOT: &str = "random with a snapshot";
-
 pub const OF_THE_LOG: &[KnownFailure] = &[
     // The leader sends each unconfirmed decision again every 100 ms. The copies of a large value fill the link, and
     // heartbeats wait behind them.
     known("large-value", &[Unavailable], &[]).losing(0),
     // The log's writer waits for the disk. Its node stays ready, and neither answers writes nor passes them on.
     known("disk-hangs", &[Unavailable], &[]).losing(0),
-    // Without files, the one datastore whose node has stopped in order counts, although the others have later writes.
-    known("all-restart-without-disk", &[Lost], &[Stale, GivenTwice]).losing(25),
-    // A restored replica numbers its new entries as those that it has forgotten, so the others take them for repeated.
-    known("snapshot-restored-cut", &[Lost], &[Differing]).losing(25),
-    // When that replica gets its forgotten entries back, its writer can also fail an assertion.
-    known(RANDOM_WITH_SNAPSHOT, &[], &[Lost, Differing, Crashed, Unavailable]).losing(15),
 ];
 
 pub const OF_PLAIN_REPLICATION: &[KnownFailure] = &[
@@ -94,10 +81,8 @@ pub enum Verdict {
     LostMore(u64),
 }
 
-pub fn find(scenario: &Scenario, has_log: bool) -> Option<&'static KnownFailure> {
-    let has_own_row = has_log && scenario.name == random::NAME && scenario.writes_after_rollback();
-    let name = if has_own_row { RANDOM_WITH_SNAPSHOT } else { scenario.name };
-    if has_log { OF_THE_LOG } else { OF_PLAIN_REPLICATION }.iter().find(|known| known.scenario == name)
+pub fn find(scenario: &str, has_log: bool) -> Option<&'static KnownFailure> {
+    if has_log { OF_THE_LOG } else { OF_PLAIN_REPLICATION }.iter().find(|known| known.scenario == scenario)
 }
 
 impl KnownFailure {

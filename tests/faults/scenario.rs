@@ -235,12 +235,6 @@ impl Scenario {
         })
     }
 
-    /// Returns true if a restored host starts while it is cut off, and may acknowledge writes without the others.
-    pub fn writes_after_rollback(&self) -> bool {
-        let is_cut_off = |steps: &[Step]| matches!(steps, [Step::RestoreSnapshot(_), Step::Isolate(_)]);
-        self.promise() != Promise::Linearizable && self.schedule().windows(2).any(is_cut_off)
-    }
-
     pub fn changes_members(&self) -> bool {
         use Step::{Join, Leave, Move, Remove, Replace};
         self.schedule().iter().any(|step| matches!(step, Join(_) | Move(..) | Leave(_) | Remove(_) | Replace(_)))

@@ -74,7 +74,8 @@ pub const SAMPLE: &[&str] = &[
     "each-quorum-cut",
     "disk-stalls",
     "narrow-links",
-    "snapshot-restored",
+    "snapshot-restored-cut",
+    "all-restart-without-disk",
 ];
 
 pub fn all() -> impl Iterator<Item = Scenario> {
@@ -232,13 +233,13 @@ mod tests {
 
     use super::*;
     use crate::history::Promise;
-    use crate::known::{OF_PLAIN_REPLICATION, OF_THE_LOG, RANDOM_WITH_SNAPSHOT};
+    use crate::known::{OF_PLAIN_REPLICATION, OF_THE_LOG};
 
     #[test]
     fn names_are_unique_and_the_lists_name_only_scenarios() {
         let mut names: BTreeSet<_> = all().map(|scenario| scenario.name).collect();
         assert_eq!(names.len(), all().count());
-        assert!(names.insert(crate::random::NAME) && names.insert(RANDOM_WITH_SNAPSHOT));
+        assert!(names.insert(crate::random::NAME));
         for name in
             SAMPLE.iter().copied().chain(OF_THE_LOG.iter().chain(OF_PLAIN_REPLICATION).map(|known| known.scenario))
         {

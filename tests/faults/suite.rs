@@ -141,7 +141,7 @@ fn run_one(args: &Args, scenario: &Scenario, seed: u64) -> Option<Verdict> {
     let name = if scenario.name == random::NAME { format!("random-{seed}") } else { scenario.name.into() };
     let directory = args.output.join(&name);
     let has_log = scenario.upgrades_from != Some(Release::Plain) && !is_plain(args);
-    let known = known::find(scenario, has_log).filter(|_| !args.strict);
+    let known = known::find(scenario.name, has_log).filter(|_| !args.strict);
     // A write counts as lost only when the last replica has given it up, so a known loss needs the whole wait.
     let may_differ = known.is_some_and(|it| it.lists(Anomaly::Differing) && !it.always.contains(&Anomaly::Lost));
     let quiet_time = if may_differ || has_log { QUIET_TIME_IF_KNOWN } else { QUIET_TIME };
