@@ -1,4 +1,4 @@
-//! The clients, and the checks of what they see. A check uses only replies and the final values, never a writer's report.
+//! The clients of a few fixed keys with long histories, and the checks of what they see. A check uses only replies and the final values, never a writer's report.
 //!
 //! Each datacenter has keys of its own at the quorum level, which must behave as in one Redis. All datacenters share the keys of
 //! `dc_one`, whose acknowledged writes must survive. The only excuse is the loss of a log, for the writes that it may have had alone.
@@ -9,6 +9,8 @@ use dynomite_protocol::Database;
 use dynomite_protocol::resp::encode;
 
 use crate::datastore::{Datastore, frames, texts};
+use crate::model::Level;
+use crate::progress::Attempt;
 use crate::world::World;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,10 +45,22 @@ const AT_ONE: &[Operation] = &[
     Operation::Mixed,
 ];
 
+/// The beginnings of the errors with which one Redis answers some of the requests of `Operation::Mixed`, and with which a node
+/// refuses keys of several shards.
+const REFUSALS: &[&str] = &["-WRONGTYPE", "-ERR value is not an integer", "-ERR no such key", "-ERR Dynomite: Keys of"];
+
+impl Operation {
+    fn level(self) -> Level {
+        if AT_QUORUM.contains(&self) || self == Operation::Commit { Level::Quorum } else { Level::One }
+    }
+}
+
 struct Record {
     operation: Operation,
     datacenter: u32,
     began: u64,
+    /// The slowest clock when it began, and the fastest one at its reply.
+    clocks: (u64, u64),
     /// The time and the texts of the reply. `None`: the request may have been executed.
     reply: Option<(u64, Vec<String>)>,
 }
@@ -63,6 +77,7 @@ struct Client {
 
 pub struct Clients {
     pub is_stopped: bool,
+    pub attempts: Vec<Attempt>,
     clients: Vec<Client>,
     operations: Vec<Operation>,
     mixed: Vec<&'static str>,
@@ -100,6 +115,7 @@ impl Clients {
         let period = [30, 150][random.usize(..2)];
         Clients {
             is_stopped: false,
+            attempts: Vec::new(),
             clients,
             operations,
             mixed,
@@ -126,11 +142,6 @@ impl Clients {
         self.excuses.push((since, self.now, datacenter));
     }
 
-    /// Returns true if the datacenter has only one copy of each key.
-    pub fn has_one_rack(&self, datacenter: u32) -> bool {
-        self.racks[&datacenter] == 1
-    }
-
     fn is_excused(&self, record: &Record) -> bool {
         let is_alone = self.racks[&record.datacenter] == 1
             || !AT_QUORUM.contains(&record.operation) && record.operation != Operation::Commit;
@@ -145,7 +156,7 @@ impl Clients {
     pub fn step(&mut self, world: &mut World) -> Result<(), String> {
         self.now = world.now;
         for (at, bytes) in std::mem::take(&mut world.replies) {
-            self.receive(at, &bytes)?;
+            self.receive(at, &bytes, world)?;
         }
         for node in std::mem::take(&mut world.deaths) {
             for client in self.clients.iter_mut().filter(|client| client.node == node) {
@@ -162,7 +173,7 @@ impl Clients {
         Ok(())
     }
 
-    fn receive(&mut self, at: usize, bytes: &[u8]) -> Result<(), String> {
+    fn receive(&mut self, at: usize, bytes: &[u8], world: &World) -> Result<(), String> {
         let client = &mut self.clients[at];
         client.inbox.extend_from_slice(bytes);
         let count = frames(&client.inbox).count();
@@ -173,9 +184,22 @@ impl Clients {
         };
         let (inbox, record) = (std::mem::take(&mut client.inbox), &mut self.records[number]);
         client.pending = None;
-        if frames(&inbox).any(|reply| reply.starts_with(b"-")) {
+        let errors = || frames(&inbox).filter(|reply| reply.starts_with(b"-"));
+        let is_refusal = |error: &[u8]| REFUSALS.iter().any(|start| error.starts_with(start.as_bytes()));
+        let failure = errors().find(|error| record.operation != Operation::Mixed || !is_refusal(error));
+        self.attempts.push(Attempt {
+            node: client.node,
+            level: record.operation.level(),
+            needs_leader: matches!(record.operation, Operation::Push | Operation::Mixed),
+            began: record.began,
+            ended: self.now,
+            error: failure.map(|error| String::from_utf8_lossy(&error[1..]).trim_end().to_owned()),
+            key: None,
+        });
+        if errors().next().is_some() {
             return Ok(());
         }
+        record.clocks.1 = world.clocks().max().unwrap_or(0);
         let reply = texts(frames(&inbox).last().unwrap_or_default());
         match record.operation {
             Operation::Watch => client.watched = Some(reply.first().map_or(0, |seen| number_of(seen))),
@@ -235,8 +259,7 @@ impl Clients {
             },
             (false, _) => format!("SELECT 1;{text}"),
         };
-        let level =
-            if AT_QUORUM.contains(&operation) || operation == Operation::Commit { "dc_quorum" } else { "dc_one" };
+        let level = if operation.level() == Level::Quorum { "dc_quorum" } else { "dc_one" };
         let unwatch = if operation == Operation::Commit { "" } else { "UNWATCH;" };
         let (text, mut requests) = (format!("{unwatch}DYNO_CONFIG:CONN_CONSISTENCY {level};{text}"), Vec::new());
         text.split(';').for_each(|line| encode::command(&line.split(' ').collect::<Vec<_>>(), &mut requests));
@@ -244,7 +267,8 @@ impl Clients {
             Some((number, text.split(';').count())),
             world.now + if operation == Operation::Watch { 0 } else { random.u64(..self.period) },
         );
-        self.records.push(Record { operation, datacenter, began: world.now, reply: None });
+        let clocks = (world.clocks().min().unwrap_or(0), u64::MAX);
+        self.records.push(Record { operation, datacenter, began: world.now, clocks, reply: None });
         world.send(client.node, at, &requests);
     }
 
@@ -279,7 +303,11 @@ impl Clients {
             .map(|(number, _)| number);
         let found = read("GET rewritten".to_owned()).first().copied();
         let may_be_late = |number| self.records[number as usize].reply.is_none();
-        if found < last && !found.is_some_and(may_be_late) && self.excuses.is_empty() && self.racks[&0] == 1 {
+        // After its node's death the client writes through a process that has not seen its last stamp, and whose clock may be slow.
+        let clocks = |number: u64| self.records.get(number as usize).map_or((0, 0), |record| record.clocks);
+        let is_ordered = found.zip(last).is_none_or(|(found, last)| clocks(found).1 < clocks(last).0)
+            || self.excuses.is_empty() && self.racks[&0] == 1;
+        if found < last && !found.is_some_and(may_be_late) && is_ordered {
             return Err(format!("an older write has replaced a newer one: {found:?} for {last:?}"));
         }
         // A datacenter of one replica keeps no promise when that loses its log.

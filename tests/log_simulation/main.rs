@@ -1,9 +1,15 @@
 //! Runs the real workers and writers of the log with datastores in memory, on virtual time. A seed decides the cluster, the clients and the faults.
 //!
-//! `world` has the nodes, `network` their links, `ring` their tokens, `faults` the schedule, and `clients` the requests with their checks. Each rule in `PLANTED`
-//! is left out once, and a seed that passes with the rule must then fail.
+//! | module | job |
+//! |---|---|
+//! | `world`, `network`, `ring`, `worker`, `datastore` | the nodes, their links and their tokens |
+//! | `features`, `schedule`, `faults` | what a seed plays |
+//! | `workload`, `clients` | the requests |
+//! | `model`, `losses`, `progress`, `verdict` | the right values, and the errors that have a cause |
+//! | `known` | the faults of the log that seeds are known to show |
 //!
-//! The rules that `PLANTED` lacks have scripted tests in `shards`, `void` and `witnesses`. The clients use no scripts or streams.
+//! Each rule in `PLANTED` is left out once, and a seed that passes with the rule must then fail. The rules that it lacks have scripted
+//! tests in `shards`, `void` and `witnesses`.
 
 mod clients;
 #[cfg(test)]
@@ -16,11 +22,15 @@ mod disk;
 #[cfg(test)]
 mod extensions;
 mod faults;
+mod features;
 #[cfg(test)]
 mod histories;
 mod host;
+mod known;
 #[cfg(test)]
 mod lives;
+mod losses;
+mod model;
 mod network;
 #[cfg(test)]
 mod overflow;
@@ -28,12 +38,15 @@ mod overflow;
 mod pace;
 #[cfg(test)]
 mod planned;
+mod progress;
 mod ring;
 mod scale;
+mod schedule;
 #[cfg(test)]
 mod shards;
 #[cfg(test)]
 mod surroundings;
+mod verdict;
 #[cfg(test)]
 mod versions;
 #[cfg(test)]
@@ -43,9 +56,11 @@ mod votes;
 #[cfg(test)]
 mod witnesses;
 mod worker;
+mod workload;
 mod world;
 
 use std::process::ExitCode;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use clap::Parser;
@@ -55,7 +70,10 @@ use faults::Fault::{
     self, Amnesia, Cut, CutDatacenter, DatastoreRollback, Exchange, Isolate, Join, LostConnection, Move, OneWay,
     PowerFailure, Reconnect, Skew, Suspend,
 };
-use faults::{FIRST_WITH_CHANGES, WITH_DATABASES};
+use features::{Feature, Features};
+use known::{KNOWN, Known};
+use schedule::{FIRST_WITH_CHANGES, Focus, WIDE, WITH_DATABASES};
+use verdict::{Counts, Kind, Verdict};
 
 /// Each rule with a part of the message that its absence must cause, the faults that show it soonest, and the seed at
 /// which the search begins.
@@ -82,6 +100,23 @@ const PLANTED: &[(Rule, &str, &[Fault], u64)] = &[
     (Rule::Inherited, "does not own", &[Join, Move], FIRST_WITH_CHANGES),
 ];
 
+/// The same for wide seeds without any feature, in which the model must reject a final value by itself.
+const PLANTED_VALUES: &[(Rule, &[Fault], u64)] = &[
+    (Rule::Marker, &[DatastoreRollback], 0),
+    (Rule::Clock, &[Skew], 0),
+    (Rule::Skip, &[CutDatacenter], 0),
+    (Rule::Redo, &[CutDatacenter], 0),
+    (Rule::Causal, &[OneWay, Cut], 0),
+    (Rule::ImageReplay, &[CutDatacenter], 0),
+    (Rule::Majority, &[Isolate], 0),
+    (Rule::Void, &[Isolate], 0),
+];
+
+/// A run of so many seeds also makes sure that the known faults which it has not seen still exist.
+const SEEDS_FOR_KNOWN: u64 = 200;
+/// The search for the example of a known fault ends after so many seeds.
+const EXAMPLE_SEEDS: u64 = 400;
+
 #[derive(Parser)]
 struct Args {
     /// The first seed
@@ -96,6 +131,18 @@ struct Args {
     /// Play the seeds in which clients use several databases, and flush some of them
     #[arg(long)]
     databases: bool,
+    /// Play the seeds that have only fixed keys, and in which one host at a time loses state
+    #[arg(long)]
+    narrow: bool,
+    /// Give each seed exactly these features
+    #[arg(long, value_delimiter = ',', num_args = 0..)]
+    features: Option<Vec<Feature>>,
+    /// Print the findings that are known faults, too
+    #[arg(long)]
+    show_known: bool,
+    /// Play only the examples of the known faults
+    #[arg(long)]
+    known: bool,
     /// Print the cost of idle clusters of several sizes for each node
     #[arg(long)]
     scale: bool,
@@ -113,10 +160,15 @@ struct Args {
     key: Option<String>,
 }
 
-fn run(seed: u64, focus: &[Fault], without: Option<Rule>) -> Result<(), String> {
+fn play(seed: u64, focus: Focus<'_>, without: Option<Rule>) -> Verdict {
     WITHOUT.set(without);
-    let result = std::panic::catch_unwind(|| faults::play(seed, focus));
-    result.unwrap_or_else(|_| Err("a writer has panicked".to_owned()))
+    std::panic::catch_unwind(|| schedule::play(seed, focus)).unwrap_or_else(|_| Verdict::of_panic())
+}
+
+/// Returns the findings that are no known faults as the error.
+fn run(seed: u64, faults: &[Fault], without: Option<Rule>) -> Result<(), String> {
+    let features = (!faults.is_empty()).then(Features::default);
+    play(seed, Focus { faults, features }, without).result()
 }
 
 /// Calls `act` with each number on all cores. Returns how often it returned false.
@@ -156,35 +208,93 @@ fn main() -> ExitCode {
     if args.scale {
         return print_scale();
     }
-    let first =
-        args.from + if args.changes { FIRST_WITH_CHANGES } else { 0 } + if args.databases { WITH_DATABASES } else { 0 };
-    let seeds = first..first + args.seeds;
-    let passes = |seed| run(seed, &[], None).inspect_err(|why| println!("seed {seed}: {why}")).is_ok();
-    let is_noticed = |at: u64| {
-        let (rule, message, focus, first) = PLANTED[at as usize];
-        let fails = |seed: u64| Some((seed, run(seed, focus, Some(rule)).err().filter(|why| why.contains(message))?));
-        let found = (args.from + first..)
-            .take(args.seeds as usize)
-            .filter_map(fails)
-            .find(|(seed, _)| run(*seed, focus, None).is_ok());
-        match &found {
-            Some((seed, why)) => println!("without {rule:?}: seed {seed}: {}", why.lines().next().unwrap_or_default()),
-            None => println!("without {rule:?}: NOT NOTICED"),
+    let (count, failures) = match &args.rule {
+        Some(rule) if args.planted => (args.seeds, play_without(rule, &args)),
+        None if args.planted => {
+            let count = (PLANTED.len() + PLANTED_VALUES.len()) as u64;
+            (count, count_failures(0..count, |row| is_noticed(row as usize, &args)))
         }
-        found.is_some()
-    };
-    let row = PLANTED.iter().find(|(rule, ..)| args.rule.as_ref() == Some(&format!("{rule:?}")));
-    let passes_without = |seed| {
-        let failure = row.and_then(|(rule, _, focus, _)| run(seed, focus, Some(*rule)).err());
-        failure.inspect(|why| println!("seed {seed}: {}", why.lines().next().unwrap_or_default())).is_none()
-    };
-    let (count, failures) = match args.planted {
-        true if row.is_some() => (args.seeds, count_failures(seeds.clone(), passes_without)),
-        true => (PLANTED.len() as u64, count_failures(0..PLANTED.len() as u64, is_noticed)),
-        false => (args.seeds, count_failures(seeds.clone(), passes)),
+        _ if args.known => {
+            (KNOWN.len() as u64, count_failures(0..KNOWN.len() as u64, |row| still_fails(&KNOWN[row as usize])))
+        }
+        _ => play_seeds(&args),
     };
     println!("log simulation: {} passed, {failures} failed", count - failures);
     if failures == 0 && count > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+impl Args {
+    fn seeds(&self, is_wide: bool) -> std::ops::Range<u64> {
+        let bits = [(self.changes, FIRST_WITH_CHANGES), (self.databases, WITH_DATABASES), (is_wide, WIDE)];
+        // `--from` also takes the whole number that a failure has printed.
+        let first = bits.into_iter().filter(|(is_set, _)| *is_set).fold(self.from, |seed, (_, bit)| seed | bit);
+        first..first + self.seeds
+    }
+}
+
+/// Returns the number of checks, and of those that have failed.
+fn play_seeds(args: &Args) -> (u64, u64) {
+    let focus = Focus { faults: &[], features: args.features.as_deref().map(Features::of) };
+    let totals = Mutex::new((Counts::default(), vec![0_u64; KNOWN.len()]));
+    let passes = |seed| {
+        let verdict = play(seed, focus, None);
+        let (counts, known) = &mut *totals.lock().expect("no holder panics");
+        counts.add(&verdict.counts);
+        KNOWN.iter().zip(known).for_each(|(row, seeds)| *seeds += u64::from(verdict.shows(row)));
+        verdict.known().filter(|_| args.show_known).for_each(|text| println!("seed {seed}: {text}"));
+        verdict.result().inspect_err(|why| println!("seed {seed}: {why}")).is_ok()
+    };
+    let failures = count_failures(args.seeds(!args.narrow), passes);
+    let (counts, known) = totals.into_inner().expect("no holder panics");
+    println!("{counts}");
+    KNOWN.iter().zip(&known).for_each(|(row, seeds)| println!("known fault in {seeds} seeds: {}", row.name));
+    let is_thorough = args.seeds >= SEEDS_FOR_KNOWN && !args.narrow && args.features.is_none();
+    let unseen: Vec<&Known> =
+        KNOWN.iter().zip(known).filter(|(_, seeds)| is_thorough && *seeds == 0).map(|(row, _)| row).collect();
+    let gone = count_failures(0..unseen.len() as u64, |row| still_fails(unseen[row as usize]));
+    (args.seeds + gone, failures + gone)
+}
+
+fn still_fails(row: &Known) -> bool {
+    let Some((features, faults, first)) = row.example else { return true };
+    let focus = Focus { faults, features: Some(Features::of(features)) };
+    let found = (first..first + EXAMPLE_SEEDS).find(|seed| play(WIDE | seed, focus, None).shows(row));
+    match found {
+        Some(seed) => println!("known fault in its example {seed}: {}. {}", row.name, row.description),
+        None => println!("KNOWN FAULT IS GONE, so delete its row: {}", row.name),
+    }
+    found.is_some()
+}
+
+/// Looks for a seed that fails only without the rule of this row. The rows of `PLANTED_VALUES` follow those of `PLANTED`.
+fn is_noticed(row: usize, args: &Args) -> bool {
+    let (rule, message, faults, first) = PLANTED.get(row).copied().unwrap_or_else(|| {
+        let (rule, faults, first) = PLANTED_VALUES[row - PLANTED.len()];
+        (rule, Kind::Value.text(), faults, WIDE | first)
+    });
+    let fails = |seed: u64| Some((seed, run(seed, faults, Some(rule)).err().filter(|why| why.contains(message))?));
+    let mut failures = (args.from + first..).take(args.seeds as usize).filter_map(fails);
+    let found = failures.find(|(seed, _)| run(*seed, faults, None).is_ok());
+    match &found {
+        Some((seed, why)) => {
+            let line = why.lines().find(|line| line.contains(message)).unwrap_or_default();
+            println!("without {rule:?}: seed {seed}: {line}");
+        }
+        None => println!("without {rule:?}: NOT NOTICED"),
+    }
+    found.is_some()
+}
+
+/// Returns the number of seeds that fail without a rule.
+fn play_without(name: &str, args: &Args) -> u64 {
+    let Some((rule, _, faults, _)) = PLANTED.iter().find(|(rule, ..)| format!("{rule:?}") == name) else {
+        println!("no planted rule has the name {name}");
+        return args.seeds;
+    };
+    count_failures(args.seeds(!args.narrow), |seed| {
+        let result = run(seed, faults, Some(*rule));
+        result.inspect_err(|why| println!("seed {seed}: {}", why.lines().next().unwrap_or_default())).is_ok()
+    })
 }
 
 #[cfg(test)]
@@ -225,7 +335,7 @@ mod tests {
 
     #[test]
     fn the_first_seeds_pass() {
-        for seed in (0..3).chain([super::FIRST_WITH_CHANGES, super::WITH_DATABASES]) {
+        for seed in (0..3).chain([super::FIRST_WITH_CHANGES, super::WITH_DATABASES, super::WIDE]) {
             assert_eq!(super::run(seed, &[], None), Ok(()), "seed {seed}");
         }
     }

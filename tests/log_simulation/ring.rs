@@ -5,6 +5,7 @@ use std::sync::Arc;
 use dynomite_log::{NodeId, Ring};
 use dynomite_ring::{Node as RingNode, PeerId, Token, Topology};
 
+use crate::host::Snapshot;
 use crate::world::World;
 
 /// A node that waits for its calls before a move goes on after this time.
@@ -24,6 +25,10 @@ pub struct Place {
     pub leaves: bool,
     /// A node is a member only once.
     pub has_left: bool,
+    /// The others have removed the node. It runs on with its tokens, and does not learn of any removal of this kind.
+    pub is_removed: bool,
+    /// The operator's copy of the host's disk.
+    pub snapshot: Option<Snapshot>,
 }
 
 /// As in the daemon, the id changes with the first token.
@@ -45,7 +50,12 @@ pub fn random_tokens(random: &mut fastrand::Rng) -> Vec<u32> {
 
 impl World {
     pub fn members(&self) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|at| !self.nodes[*at].place.tokens.is_empty()).collect()
+        self.members_seen(false)
+    }
+
+    fn members_seen(&self, has_removed: bool) -> Vec<usize> {
+        let is_member = |place: &Place| !place.tokens.is_empty() && (has_removed || !place.is_removed);
+        (0..self.nodes.len()).filter(|at| is_member(&self.nodes[*at].place)).collect()
     }
 
     pub fn rack_of(&self, at: usize) -> Vec<usize> {
@@ -72,7 +82,8 @@ impl World {
 
     /// Returns the present ring as this node sees it. Its epoch is greater than that of the node's previous view.
     pub fn topology(&self, at: usize) -> Topology {
-        let others = self.members().into_iter().filter(|other| *other != at).map(|other| self.ring_node(other));
+        let members = self.members_seen(self.nodes[at].place.is_removed);
+        let others = members.into_iter().filter(|other| *other != at).map(|other| self.ring_node(other));
         let Some(before) = &self.nodes[at].place.view else {
             return Topology::build(self.ring_node(at), others.collect()).expect("a valid ring");
         };
@@ -98,7 +109,8 @@ impl World {
     /// Returns false if another node of the rack has one of the tokens.
     fn are_free(&self, at: usize, tokens: &[u32]) -> bool {
         let has_one = |other: &usize| self.nodes[*other].place.tokens.iter().any(|token| tokens.contains(token));
-        !self.rack_of(at).iter().filter(|other| **other != at).any(has_one)
+        let is_beside = |other: &usize| *other != at && self.nodes[*other].place.rack == self.nodes[at].place.rack;
+        !(0..self.nodes.len()).filter(is_beside).any(|other| has_one(&other))
     }
 
     fn set_tokens(&mut self, at: usize, tokens: Vec<u32>) {
@@ -108,6 +120,10 @@ impl World {
             tokens.iter().map(|one| one >> 29).collect::<Vec<_>>()
         );
         self.nodes[at].place.tokens = tokens;
+        self.spread_ring();
+    }
+
+    fn spread_ring(&mut self) {
         for other in 0..self.nodes.len() {
             let delay = [20, 1500][self.random.usize(..2)];
             self.nodes[other].place.learns_at.get_or_insert(self.now + self.random.u64(..delay));
@@ -141,6 +157,25 @@ impl World {
             self.nodes[at].place.has_left = true;
             self.set_tokens(at, Vec::new());
         }
+    }
+
+    /// Takes a node out of the ring of the others, unless it is the last one of its datacenter.
+    pub fn remove_running(&mut self, at: usize) {
+        let (members, datacenter) = (self.members(), self.nodes[at].place.datacenter);
+        if members.contains(&at)
+            && members.iter().any(|one| *one != at && self.nodes[*one].place.datacenter == datacenter)
+        {
+            let place = &mut self.nodes[at].place;
+            (place.is_removed, place.leaves) = (true, false);
+            self.spread_ring();
+        }
+    }
+
+    /// The operator adds a removed node again if its rack has no other one, and stops it otherwise.
+    pub fn end_removal(&mut self, at: usize) {
+        let is_needed = self.rack_of(at).is_empty();
+        self.nodes[at].place.is_removed = false;
+        if is_needed { self.spread_ring() } else { self.remove(at) }
     }
 
     /// Does what the daemon does for a node that learns of a change, moves or leaves.

@@ -1,0 +1,103 @@
+//! The features of a seed. Each one is rare enough that most seeds are cheap, and free of any known fault.
+
+use std::fmt;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Feature {
+    /// The clients of `clients` run beside those of `workload`.
+    FixedKeys,
+    /// A last phase keeps a minority broken.
+    BrokenMinority,
+    ShortDeadlines,
+    Scripts,
+    Streams,
+    /// Some keys are written at `dc_each_safe_quorum`, and read in every datacenter.
+    EachQuorum,
+    /// Each connection has keys of its own, on which it mixes simple writes with the leader's commands.
+    OwnKeys,
+    LargeValues,
+    LimitedLinks,
+    SlowDatastores,
+    /// The datastores of one rack evict keys.
+    Eviction,
+    /// Several hosts lose state in one episode.
+    SeveralLosses,
+    Snapshots,
+    /// All logs are only in memory.
+    NoDirectory,
+    /// Another client of a datastore flushes its keys or its marker.
+    Flushes,
+    /// Nodes are removed from the ring while they run.
+    Removals,
+    /// The logs are so small that an outage fills them.
+    Overflow,
+}
+
+/// Each feature with the percentage of the seeds that have it.
+const SHARES: &[(Feature, u8)] = &[
+    (Feature::FixedKeys, 20),
+    (Feature::BrokenMinority, 40),
+    (Feature::ShortDeadlines, 40),
+    (Feature::Scripts, 25),
+    (Feature::Streams, 30),
+    (Feature::EachQuorum, 40),
+    (Feature::OwnKeys, 30),
+    (Feature::LargeValues, 6),
+    (Feature::LimitedLinks, 10),
+    (Feature::SlowDatastores, 12),
+    (Feature::Eviction, 10),
+    (Feature::SeveralLosses, 15),
+    (Feature::Snapshots, 7),
+    (Feature::NoDirectory, 7),
+    (Feature::Flushes, 5),
+    (Feature::Removals, 6),
+    (Feature::Overflow, 6),
+];
+
+/// The checks of `clients` know only the loss of one host in an episode.
+const BEYOND_FIXED_KEYS: &[Feature] = &[
+    Feature::SeveralLosses,
+    Feature::Snapshots,
+    Feature::NoDirectory,
+    Feature::Flushes,
+    Feature::Removals,
+    Feature::Overflow,
+    Feature::Eviction,
+    Feature::LimitedLinks,
+    Feature::SlowDatastores,
+];
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct Features(u32);
+
+impl Features {
+    pub fn of(features: &[Feature]) -> Features {
+        Features(features.iter().fold(0, |bits, feature| bits | 1 << *feature as u32))
+    }
+
+    pub fn random(random: &mut fastrand::Rng) -> Features {
+        let mut chosen: Vec<Feature> =
+            SHARES.iter().filter(|(_, percent)| random.u8(..100) < *percent).map(|(feature, _)| *feature).collect();
+        // Large values are a danger on limited links.
+        chosen.extend((chosen.contains(&Feature::LargeValues) && random.bool()).then_some(Feature::LimitedLinks));
+        if chosen.iter().any(|feature| BEYOND_FIXED_KEYS.contains(feature)) {
+            chosen.retain(|feature| *feature != Feature::FixedKeys);
+        }
+        Features::of(&chosen)
+    }
+
+    pub fn has(self, feature: Feature) -> bool {
+        self.0 & 1 << feature as u32 != 0
+    }
+
+    /// Returns true if a write can take long to reach a replica without any fault.
+    pub fn has_delays(self) -> bool {
+        [Feature::LimitedLinks, Feature::SlowDatastores, Feature::Overflow].into_iter().any(|one| self.has(one))
+    }
+}
+
+impl fmt::Debug for Features {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_list().entries(SHARES.iter().map(|(feature, _)| feature).filter(|one| self.has(**one))).finish()
+    }
+}

@@ -1,0 +1,137 @@
+//! The faults of the log that seeds are known to show.
+//!
+//! The list cannot go out of date unnoticed: a seed fails on a finding that no row explains, and a run fails if the example of a row
+//! no longer shows its fault. `--known` plays the examples. Delete a row together with its fault.
+
+use crate::cost::Cause;
+use crate::faults::Fault;
+use crate::features::Feature;
+use crate::model::{Leniency, Level, Request};
+use crate::progress::Attempt;
+use crate::schedule::Run;
+use crate::verdict::{KeyCase, Kind};
+
+pub struct Known {
+    pub name: &'static str,
+    pub description: &'static str,
+    kinds: &'static [Kind],
+    applies: fn(&Evidence<'_>) -> bool,
+    /// The features and the faults of the seeds that show it soonest, and the seed at which the search begins.
+    /// `None`: a test in `cost::cases` fails when the fault is gone.
+    pub example: Option<(&'static [Feature], &'static [Fault], u64)>,
+}
+
+/// The circumstances of a finding.
+pub struct Evidence<'a> {
+    pub run: &'a Run,
+    pub key: Option<&'a KeyCase<'a>>,
+    pub attempt: Option<&'a Attempt>,
+}
+
+pub const KNOWN: &[Known] = &[
+    Known {
+        name: "update of a dirty key outlives its deadline",
+        description: "The effects on a key that may have been evicted have no probe, so a late update creates the key again.",
+        kinds: &[Kind::Value],
+        applies: |evidence| evidence.has(Feature::Eviction) && evidence.passes(Leniency::LateUpdates),
+        example: Some((&[Feature::ShortDeadlines, Feature::Eviction], &[Fault::DatastoreRefuses], 0)),
+    },
+    Known {
+        name: "dirty key waits for a broken replica",
+        description: "A leader that may lack a key waits two seconds for a replica that cannot answer.",
+        kinds: &[Kind::Progress],
+        applies: |evidence| evidence.waits_for_copy(),
+        example: Some((&[Feature::Eviction, Feature::BrokenMinority], &[Fault::Reconnect], 0)),
+    },
+    Known {
+        name: "earlier write wins after an overflow",
+        description: "Both sides of a partition write a key, one log overflows, and the writes are not merged by their stamps.",
+        kinds: &[Kind::Value],
+        applies: |evidence| evidence.has(Feature::Overflow) && evidence.is_written_on_both_sides(),
+        example: Some((&[Feature::Overflow], &[Fault::CutDatacenter], 0)),
+    },
+    Known {
+        name: "full log holds up writes",
+        description: "A log that an outage has filled delays or refuses writes, also at `dc_one`.",
+        kinds: &[Kind::Progress],
+        applies: |evidence| evidence.has(Feature::Overflow) && evidence.is_slow_or("log is full"),
+        example: Some((&[Feature::Overflow], &[Fault::CutDatacenter], 0)),
+    },
+    Known {
+        name: "flushed datastore is trusted",
+        description: "No replica notices that a datastore has lost its keys and kept its marker.",
+        kinds: &[Kind::Value, Kind::Differing],
+        applies: |evidence| evidence.key_precedes(Fault::FlushKeys),
+        example: Some((&[Feature::Flushes], &[Fault::FlushKeys], 0)),
+    },
+    cost(
+        "entries are sent again",
+        "Entries are sent again while they are still on a link.",
+        &[Kind::Cost(Cause::Resends)],
+    ),
+    cost(
+        "whole keys are copied",
+        "A write of one member, or RENAME, copies its whole key.",
+        &[Kind::Cost(Cause::WholeKeyCopies)],
+    ),
+    cost(
+        "scripts are sent as text",
+        "A datastore gets a script's text with each call.",
+        &[Kind::Cost(Cause::ScriptTexts)],
+    ),
+    cost("keys are copied twice", "A rebuild copies each key twice.", &[Kind::Cost(Cause::DoubleCopies)]),
+];
+
+/// The check of the cost has its own conditions: it names a cause only if that cause's allowance covers the excess.
+const fn cost(name: &'static str, description: &'static str, kinds: &'static [Kind]) -> Known {
+    Known { name, description, kinds, applies: |_| true, example: None }
+}
+
+pub fn find(kind: Kind, evidence: &Evidence<'_>) -> Option<&'static Known> {
+    KNOWN.iter().find(|known| known.kinds.contains(&kind) && (known.applies)(evidence))
+}
+
+impl Evidence<'_> {
+    fn has(&self, feature: Feature) -> bool {
+        self.run.features.has(feature)
+    }
+
+    /// Returns true for a slow reply, and for an error with this text.
+    fn is_slow_or(&self, text: &str) -> bool {
+        self.attempt.is_some_and(|attempt| attempt.error.as_ref().is_none_or(|error| error.contains(text)))
+    }
+
+    /// Returns true for a slow reply at a quorum level while a node is broken, if the key may have expired or been evicted.
+    fn waits_for_copy(&self) -> bool {
+        self.attempt.is_some_and(|attempt| {
+            let key = self.run.workload.as_ref().zip(attempt.key).map(|(workload, key)| &workload.keys[key]);
+            let has_deadline = key.is_some_and(|key| key.history.iter().any(Request::has_deadline));
+            attempt.error.is_none()
+                && attempt.level >= Level::Quorum
+                && attempt.ended - attempt.began < 2500
+                && (has_deadline || self.has(Feature::Eviction))
+                && self.run.timeline.explains(attempt, true)
+        })
+    }
+
+    /// Returns true if the key was in use before a fault of this kind.
+    fn key_precedes(&self, fault: Fault) -> bool {
+        let first = self.key.map_or(u64::MAX, |case| case.key.history[0].began);
+        self.run.injected.iter().any(|one| one.fault == fault && one.at >= first)
+    }
+
+    /// Returns true if two nodes have written the key, and the cluster had a fault meanwhile.
+    fn is_written_on_both_sides(&self) -> bool {
+        self.key.is_some_and(|case| {
+            let history = &case.key.history;
+            let last = history.iter().map(|request| request.began).max().unwrap_or(0);
+            history.iter().any(|request| request.node != history[0].node)
+                && self.run.timeline.calm_since(last).is_none_or(|since| since > history[0].began)
+        })
+    }
+
+    /// Returns true if the model accepts the key by these weaker rules.
+    fn passes(&self, leniency: Leniency) -> bool {
+        self.key.is_some_and(|key| key.is_allowed(leniency))
+    }
+}

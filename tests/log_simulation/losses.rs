@@ -1,0 +1,93 @@
+//! The hosts that have lost state, and the acknowledged writes that may be lost with them.
+//!
+//! A write holds as long as one replica that has confirmed it keeps its log and its data. A write from before an episode has reached
+//! all replicas, and a later one perhaps only those that its level asks for.
+
+use std::collections::BTreeSet;
+
+use crate::model::{Level, Request};
+use crate::world::World;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Lost {
+    pub log: bool,
+    pub data: bool,
+}
+
+struct Loss {
+    at: u64,
+    datacenter: u32,
+    rack: usize,
+    lost: Lost,
+}
+
+struct Episode {
+    /// Every replica has the writes that were acknowledged before this time.
+    settled: u64,
+    losses: Vec<Loss>,
+}
+
+pub struct Losses {
+    /// The datacenter of each rack.
+    racks: Vec<u32>,
+    episodes: Vec<Episode>,
+}
+
+impl Episode {
+    fn racks(&self) -> usize {
+        self.losses.iter().map(|loss| loss.rack).collect::<BTreeSet<_>>().len()
+    }
+}
+
+impl Losses {
+    pub fn new(racks: &[usize]) -> Losses {
+        let racks = racks.iter().zip(0..).flat_map(|(racks, datacenter)| vec![datacenter; *racks]).collect();
+        Losses { racks, episodes: Vec::new() }
+    }
+
+    pub fn begin_episode(&mut self, settled: u64) {
+        self.episodes.push(Episode { settled, losses: Vec::new() });
+    }
+
+    pub fn record(&mut self, node: usize, lost: Lost, world: &World) {
+        let place = &world.nodes[node].place;
+        let loss = Loss { at: world.now, datacenter: place.datacenter, rack: place.rack, lost };
+        self.episodes.last_mut().expect("a loss is part of an episode").losses.push(loss);
+    }
+
+    /// Returns true if any host has lost state at this time or later.
+    pub fn has_any_since(&self, since: u64) -> bool {
+        self.episodes.iter().flat_map(|episode| &episode.losses).any(|loss| loss.at >= since)
+    }
+
+    /// Returns the number of racks that have lost state in the last episode.
+    pub fn racks_of_episode(&self) -> usize {
+        self.episodes.last().map_or(0, Episode::racks)
+    }
+
+    pub fn is_only_rack(&self, rack: usize) -> bool {
+        self.racks.iter().filter(|datacenter| **datacenter == self.racks[rack]).count() == 1
+    }
+
+    pub fn excuses(&self, request: &Request) -> bool {
+        let is_later = |episode: &&Episode| episode.losses.iter().any(|loss| loss.at >= request.began);
+        self.episodes.iter().filter(is_later).any(|episode| self.is_lost_in(episode, request))
+    }
+
+    fn is_lost_in(&self, episode: &Episode, request: &Request) -> bool {
+        let near = || episode.losses.iter().filter(|loss| loss.datacenter == request.datacenter);
+        let all_racks = episode.racks();
+        let loses_data = episode.losses.iter().any(|loss| loss.lost.data);
+        if all_racks == self.racks.len() && loses_data {
+            return true;
+        }
+        // A datastore that loses its data gets them back from its log and one complete replica.
+        let may_lose = |loss: &Loss| loss.at >= request.began && (loss.lost.log || all_racks > 1);
+        let racks = self.racks.iter().filter(|datacenter| **datacenter == request.datacenter).count();
+        let is_majority = 2 * near().map(|loss| loss.rack).collect::<BTreeSet<_>>().len() > racks;
+        // A quorum write survives the loss of all its logs, because the leader's datastore has it.
+        request.ended() >= episode.settled
+            && near().any(may_lose)
+            && (request.level == Level::One || racks == 1 || is_majority && loses_data)
+    }
+}

@@ -1,0 +1,356 @@
+//! Keys with concurrent writes: some order of the changes that the conflict rules allow leaves the outcome.
+//!
+//! A change precedes another one if the second has certainly seen it, or if the rules order them by stamps and its stamp is
+//! certainly lower. A *life* of a key lasts from its creation to its expiry or overwrite. An update belongs to the life that it has
+//! found, so it never creates the key again after the deadline of that life.
+
+use std::collections::HashSet;
+
+use super::commands::{changes, guesses, has_found_key, is_part, is_shown_in, reveals};
+use super::value::{Change, Type, Update, Value};
+use super::{Deadline, Key, Level, Outcome, Request, Words, has_short_deadline};
+
+/// Without a fault and on fast links, every replica has applied a write this long after its reply.
+const DELIVERY: u64 = 500;
+
+/// A rule that the model leaves out. It tells a known fault from other ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Leniency {
+    None,
+    /// On a key with a short deadline, an update may be applied in any life, and a deadline may miss the key.
+    LateUpdates,
+}
+
+/// One way in which a request may have been executed.
+#[derive(Clone, Default)]
+struct Execution {
+    changes: Vec<Change>,
+    has_found_key: Option<bool>,
+}
+
+/// The lives that a request may have found.
+#[derive(Clone, Copy)]
+struct Found {
+    /// No key, or one without a short deadline.
+    may_create: bool,
+    /// The requests whose short deadlines it may have found, as bits.
+    short: u32,
+}
+
+struct Step<'a> {
+    request: usize,
+    change: &'a Change,
+    found: Found,
+    /// The steps that must come first, as bits.
+    before: u64,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+struct State {
+    key: Key,
+    /// The requests that have changed the present life, and the earlier ones, as bits.
+    present: u32,
+    past: u32,
+    /// The present life has begun with the expiry of another one.
+    follows_expiry: bool,
+}
+
+struct Model<'a> {
+    history: &'a [Request],
+    outcome: Outcome,
+    leniency: Leniency,
+    /// For each request the executions that can count.
+    executions: Vec<Vec<Execution>>,
+    /// The same with those that a replica may have made in vain.
+    attempts: Vec<Vec<Execution>>,
+    has_short_deadline: bool,
+}
+
+pub fn allows(history: &[Request], outcome: &Outcome, leniency: Leniency) -> bool {
+    let executions = history.iter().map(|request| {
+        let mut all = executions_of(request, request.reply.is_some());
+        if !request.is_certain() {
+            // The likely case comes first.
+            let words = outcome.value.iter().flat_map(Value::words).collect::<Words>();
+            let is_shown = request.commands.iter().any(|command| is_shown_in(command, &words));
+            all.insert(if is_shown { all.len() } else { 0 }, Execution::default());
+            // An element of the outcome proves that its push has happened.
+            let is_final = |change: &Change| change.pushed().is_some_and(|name| words.iter().any(|word| word == name));
+            let is_proven = all.iter().flat_map(|execution| &execution.changes).any(is_final);
+            all.retain(|execution| !is_proven || !execution.changes.is_empty());
+        }
+        all
+    });
+    let attempts = history.iter().map(|one| executions_of(one, one.reply.is_some() && one.level == Level::One));
+    let mut outcome = outcome.clone();
+    sort_entries(&mut outcome.value);
+    let has_short_deadline = has_short_deadline(history);
+    let (executions, attempts) = (executions.collect(), attempts.collect());
+    Model { history, outcome, leniency, executions, attempts, has_short_deadline }.chooses(&mut Vec::new())
+}
+
+/// The ids order a stream's entries, so the order of the changes does not.
+fn sort_entries(value: &mut Option<Value>) {
+    value.iter_mut().filter(|value| value.kind == Type::Stream).for_each(|value| value.items.sort_unstable());
+}
+
+fn executions_of(request: &Request, trusts_reply: bool) -> Vec<Execution> {
+    let mut all = vec![Execution::default()];
+    for (number, words) in request.commands.iter().enumerate() {
+        let got = request.reply.as_ref().filter(|_| trusts_reply);
+        let replies = got.map_or_else(|| guesses(words), |reply| vec![reply.words[number].clone()]);
+        let extended = |so_far: &Execution, reply: &Words| Execution {
+            changes: [so_far.changes.clone(), changes(words, reply)].concat(),
+            has_found_key: if number == 0 { has_found_key(words, reply) } else { so_far.has_found_key },
+        };
+        all = all.iter().flat_map(|so_far| replies.iter().map(|reply| extended(so_far, reply))).collect();
+    }
+    all
+}
+
+impl Execution {
+    /// Returns the time to live with which the execution leaves a key that it may create or change. `Some(None)`: no deadline.
+    fn leaves(&self) -> Option<Option<u64>> {
+        let may_create = !self.changes.is_empty() && self.has_found_key != Some(true);
+        match self.changes.iter().rfind(|change| change.time_to_live().is_some()) {
+            Some(last) => last.time_to_live(),
+            None => may_create.then_some(None),
+        }
+    }
+}
+
+impl<'a> Model<'a> {
+    /// Returns true if the replica that has executed the second request had certainly applied the first one.
+    fn sees(&self, earlier: usize, later: usize) -> bool {
+        let (one, other) = (&self.history[earlier], &self.history[later]);
+        if earlier == later || one.is_excused || other.is_excused {
+            return false;
+        }
+        let is_decided_later = other.level >= Level::Quorum
+            && (one.level == Level::EachQuorum || one.level == Level::Quorum && one.datacenter == other.datacenter);
+        let is_delivered = other.calm_since.is_some_and(|since| since <= one.began)
+            && (one.connection == other.connection || one.ended().saturating_add(DELIVERY) <= other.began);
+        // A request at `dc_one` can see a decision that becomes void, and is made again later.
+        let is_shown = (one.level == Level::One || other.level >= Level::Quorum)
+            && other
+                .reply
+                .iter()
+                .flat_map(|reply| other.commands.iter().zip(&reply.words))
+                .any(|(words, reply)| one.commands.iter().any(|written| reveals(words, reply, written)));
+        one.ended() <= other.began && (is_decided_later || is_delivered) || is_shown
+    }
+
+    /// A request without a reply has no known stamp: it may reach the other replicas only as a part of a copy.
+    fn has_lower_stamp(&self, earlier: usize, later: usize) -> bool {
+        let (one, other) = (&self.history[earlier], &self.history[later]);
+        one.is_certain()
+            && other.is_certain()
+            && (one.latest() < other.earliest || one.connection == other.connection && one.ended() <= other.began)
+    }
+
+    fn found(&self, at: usize, execution: &Execution) -> Found {
+        let (request, all) = (&self.history[at], 0..self.history.len());
+        let mut found = Found { may_create: execution.has_found_key != Some(true), short: 0 };
+        let sets_deadline = |one: usize| {
+            self.history[one].is_certain()
+                && self.executions[one][0].changes.iter().any(|change| change.time_to_live().is_some())
+        };
+        let is_hidden =
+            |one| all.clone().any(|next| sets_deadline(next) && self.sees(one, next) && self.sees(next, at));
+        for source in all.clone().filter(|one| *one != at && self.history[*one].began <= request.ended()) {
+            let attempts = if request.level == Level::One { &self.attempts[source] } else { &self.executions[source] };
+            for millis in attempts.iter().filter_map(Execution::leaves).filter(|_| !is_hidden(source)) {
+                match millis.map(|millis| Deadline { source, millis }).filter(|deadline| deadline.is_short()) {
+                    None => found.may_create = true,
+                    Some(_) if execution.has_found_key == Some(false) => {}
+                    Some(deadline) if request.earliest <= deadline.latest(self.history) => found.short |= 1 << source,
+                    Some(_) => {}
+                }
+            }
+        }
+        found
+    }
+
+    /// Tries each choice of an execution for the remaining requests.
+    fn chooses(&'a self, chosen: &mut Vec<&'a Execution>) -> bool {
+        let Some(executions) = self.executions.get(chosen.len()) else {
+            return self.goes_on(&self.steps(chosen), 0, &State::default(), &mut HashSet::new());
+        };
+        executions.iter().any(|execution| {
+            chosen.push(execution);
+            let is_allowed = self.chooses(chosen);
+            chosen.pop();
+            is_allowed
+        })
+    }
+
+    fn steps(&self, chosen: &[&'a Execution]) -> Vec<Step<'a>> {
+        let mut steps = Vec::new();
+        let has_short = self.has_short_deadline;
+        for (request, execution) in chosen.iter().enumerate() {
+            let found = if has_short { self.found(request, execution) } else { Found { may_create: true, short: 0 } };
+            steps.extend(execution.changes.iter().map(|change| Step { request, change, found, before: 0 }));
+        }
+        for at in 0..steps.len() {
+            let later = &steps[at];
+            let precedes = |(number, one): &(usize, &Step<'_>)| match one.request == later.request {
+                true => *number < at,
+                false => {
+                    one.change.is_ordered_with(later.change) && self.has_lower_stamp(one.request, later.request)
+                        || self.sees(one.request, later.request)
+                }
+            };
+            steps[at].before = steps.iter().enumerate().filter(precedes).map(|(number, _)| 1 << number).sum();
+        }
+        steps
+    }
+
+    fn goes_on(&self, steps: &[Step<'_>], done: u64, state: &State, visited: &mut HashSet<(u64, State)>) -> bool {
+        if done.count_ones() as usize == steps.len() {
+            let mut key = state.key.clone();
+            sort_entries(&mut key.value);
+            return key.ends_as(&self.outcome, self.history);
+        }
+        self.may_lead_to_outcome(steps, done, state)
+            && visited.insert((done, self.essence(steps, done, state)))
+            && steps.iter().enumerate().any(|(at, step)| {
+                done & 1 << at == 0
+                    && step.before & !done == 0
+                    && self.results(step, state).iter().any(|next| self.goes_on(steps, done | 1 << at, next, visited))
+            })
+    }
+
+    /// Returns a state without the details on which the rest of the search does not depend.
+    fn essence(&self, steps: &[Step<'_>], done: u64, state: &State) -> State {
+        let rest = || steps.iter().enumerate().filter(|(at, _)| done & 1 << at == 0).map(|(_, step)| step);
+        let relevant = match self.leniency {
+            Leniency::LateUpdates => 0,
+            Leniency::None => rest().fold(0, |all, step| all | step.found.short),
+        };
+        let mut state = State { present: state.present & relevant, past: state.past & relevant, ..state.clone() };
+        state
+            .key
+            .deadline
+            .iter_mut()
+            .filter(|one| one.is_short() && self.leniency == Leniency::LateUpdates)
+            .for_each(|one| *one = Deadline::default());
+        let wrong = Deadline { source: 0, millis: u64::MAX };
+        state
+            .key
+            .deadline
+            .iter_mut()
+            .filter(|one| !one.is_short() && !one.is_outcome(&self.outcome, self.history))
+            .for_each(|one| *one = wrong);
+        let removes = |step: &Step<'_>| {
+            matches!(step.change, Change::Update(_, Update::KeepLast(_) | Update::Remove(_) | Update::RemoveAny))
+        };
+        let is_final =
+            |item: &(String, String)| self.outcome.value.as_ref().is_some_and(|last| last.items.contains(item));
+        match &mut state.key.value {
+            // While updates only add to a value, all values that are no part of the outcome have the same future.
+            Some(Value { kind: Type::Text | Type::Hash | Type::Sorted, items }) => {
+                let last =
+                    |name: &str| self.outcome.value.as_ref().and_then(|value| value.get(name)).unwrap_or_default();
+                items.iter_mut().filter(|(name, text)| !is_part(text, last(name))).for_each(|(_, text)| text.clear());
+            }
+            Some(Value { kind: Type::List | Type::Set | Type::Stream, items })
+                if !items.iter().all(is_final) && !rest().any(removes) =>
+            {
+                items.clear();
+            }
+            Some(Value { kind: Type::Stream, items }) if !rest().any(removes) => items.sort_unstable(),
+            _ => {}
+        }
+        state
+    }
+
+    /// Each element is pushed only once. So those of the outcome must be there since their push, a list's in their final order.
+    fn may_lead_to_outcome(&self, steps: &[Step<'_>], done: u64, state: &State) -> bool {
+        let Some(last) = self.outcome.value.as_ref().filter(|value| matches!(value.kind, Type::List | Type::Stream))
+        else {
+            return true;
+        };
+        let is_pushed = |item: &&(String, String)| {
+            steps.iter().enumerate().any(|(at, step)| done & 1 << at != 0 && step.change.pushed() == Some(&item.0))
+        };
+        let present = state.key.value.iter().flat_map(|value| &value.items).filter(|item| last.items.contains(item));
+        let (present, due) = (present.filter(is_pushed), last.items.iter().filter(is_pushed));
+        if last.kind == Type::List { present.eq(due) } else { present.count() == due.count() }
+    }
+
+    fn results(&self, step: &Step<'_>, state: &State) -> Vec<State> {
+        let (kind, update) = match step.change {
+            Change::Overwrite(..) => return vec![state.ended(false).changed(step.change, step.request)],
+            Change::Deadline(_) if self.has_late_updates() => {
+                return vec![state.clone().changed(step.change, step.request), state.clone()];
+            }
+            // A late extension restores the expired key.
+            Change::Deadline(_) => return vec![state.clone().changed(step.change, step.request)],
+            Change::Update(kind, update) => (*kind, update),
+        };
+        let mut lives = Vec::new();
+        lives.extend(self.may_join(step, state).then(|| state.clone()));
+        lives.extend(self.may_follow_expiry(step, state).then(|| state.ended(true)));
+        // Of different types, the one that some replica had wins.
+        lives.extend(state.key.value.as_ref().filter(|value| value.kind != kind).map(|_| state.ended(false)));
+        let mut results = Vec::new();
+        for life in lives {
+            let names = life.key.value.iter().filter(|_| *update == Update::RemoveAny).flat_map(|value| &value.items);
+            let removals = names.map(|(name, _)| Change::Update(kind, Update::Remove(name.clone())));
+            results.extend(removals.map(|removal| life.clone().changed(&removal, step.request)));
+            results.push(life.changed(step.change, step.request));
+        }
+        // The life that the update has found is over.
+        results.extend((step.found.short & state.past != 0 || self.has_late_updates()).then(|| state.clone()));
+        results
+    }
+
+    fn may_join(&self, step: &Step<'_>, state: &State) -> bool {
+        let has_expired = state.key.deadline.is_some_and(|deadline| {
+            deadline.is_short()
+                && self.history[step.request].earliest > deadline.latest(self.history)
+                && self.sees(deadline.source, step.request)
+        });
+        let is_of_other_life = state.follows_expiry && !step.found.may_create && step.found.short & state.present == 0;
+        !has_expired && !is_of_other_life || self.has_late_updates()
+    }
+
+    fn may_follow_expiry(&self, step: &Step<'_>, state: &State) -> bool {
+        // An update that has not seen the deadline belongs to a life without it, and may meet the other life's end on its way.
+        let has_passed = |deadline: Deadline| {
+            let is_after = self.history[step.request].latest() >= deadline.earliest(self.history);
+            step.found.may_create
+                && (is_after || deadline.source != step.request && !self.sees(deadline.source, step.request))
+        };
+        let is_extended = |deadline: Deadline| {
+            (0..self.history.len()).any(|one| {
+                let is_pending = (state.present | state.past) & 1 << one == 0;
+                is_pending
+                    && self.has_lower_stamp(one, step.request)
+                    && self.sees(deadline.source, one)
+                    && matches!(self.executions[one][0].changes[..], [Change::Deadline(_)])
+            })
+        };
+        state.key.deadline.is_some_and(|one| one.is_short() && has_passed(one) && !is_extended(one))
+            || self.has_late_updates()
+    }
+
+    fn has_late_updates(&self) -> bool {
+        let mut changes = self.executions.iter().flatten().flat_map(|execution| &execution.changes);
+        self.leniency == Leniency::LateUpdates
+            && self.has_short_deadline
+            && changes.any(|change| matches!(change, Change::Update(..)))
+    }
+}
+
+impl State {
+    fn ended(&self, by_expiry: bool) -> State {
+        State { key: Key::default(), present: 0, past: self.past | self.present, follows_expiry: by_expiry }
+    }
+
+    fn changed(mut self, change: &Change, request: usize) -> State {
+        self.key.apply(change, request);
+        self.present |= 1 << request;
+        if self.key.value.is_none() { self.ended(false) } else { self }
+    }
+}

@@ -1,0 +1,308 @@
+//! Progress: every error reply, and every slow reply, needs a cause in the schedule of faults.
+//!
+//! The causes follow from guarantee 4 of `docs/consistency.md` and from "Failures" in `docs/log.md`. They are read from the hosts and
+//! the network, never from a writer. The *scope* of a request is its datacenter, or all of them at `dc_each_safe_quorum`. A read or
+//! a simple write at `dc_one` has only its own rack as the scope while that rack has no fault.
+//!
+//! | cause | explains the requests that are in progress |
+//! |---|---|
+//! | a node of the scope is killed | then, or in the next 0.5 s |
+//! | a node of the scope stops, is paused, or loses a link, its datastore, its disk or its state | then, or in the next 2 s |
+//! | the client's node stops or is paused | meanwhile, or in the next second |
+//! | the client's node reaches no sound replica, or at a quorum level no sound majority | the same |
+//! | more than one link of the scope is dead, or one while a node is broken | the same |
+//! | the ring changes while a node of the scope is broken, or changes twice | the same |
+//! | a node is broken, and the key may have expired before its extension | the same |
+//!
+//! A node that has lost state is sound again when the cluster has had no fault for a while. A change of the ring ends when all nodes
+//! are ready.
+
+use std::collections::BTreeSet;
+
+use crate::model::Level;
+use crate::world::World;
+
+/// A killed leader is replaced within the first time, and a silent one within the second.
+const KILL_NOTICED: u64 = 500;
+const SILENCE_NOTICED: u64 = 2000;
+/// The links, a leader and the copies of a few keys are back so long after a fault.
+const RETURN: u64 = 1000;
+/// One replica is rebuilt within the first time. Several ones compare their histories and elect a leader, too.
+const REBUILD: u64 = 2000;
+const REBUILDS: u64 = 5000;
+/// A request waits for up to a second for a leader, and then still has to be executed.
+const SLOW: u64 = 1300;
+
+/// A request that has got its reply.
+#[derive(Clone, Debug)]
+pub struct Attempt {
+    pub node: usize,
+    pub level: Level,
+    pub needs_leader: bool,
+    pub began: u64,
+    pub ended: u64,
+    pub error: Option<String>,
+    /// The number of its key in the workload.
+    pub key: Option<usize>,
+}
+
+/// Sets of nodes, as bits.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Health {
+    members: u64,
+    down: u64,
+    /// Paused, stopping, or removed.
+    silent: u64,
+    /// The datastore or the disk fails.
+    sick: u64,
+    /// The datastore takes long enough to fail a request, but it may answer often enough to keep its role.
+    slow: u64,
+    rebuilding: u64,
+    /// The number of changes of the ring that may be in progress.
+    changes: usize,
+}
+
+struct Period {
+    from: u64,
+    health: Health,
+    cuts: BTreeSet<(usize, usize)>,
+    /// The nodes at which a fault has begun with the period: a kill, or another one.
+    killed: u64,
+    struck: u64,
+}
+
+pub struct Timeline {
+    /// The nodes of each rack, and of each datacenter.
+    racks: Vec<u64>,
+    datacenters: Vec<u64>,
+    periods: Vec<Period>,
+    /// The state that is not visible in the world.
+    rebuilding: u64,
+    changes: usize,
+    struck: u64,
+    faulty_at: u64,
+}
+
+fn nodes_of(bits: u64) -> impl Iterator<Item = usize> {
+    (0..64).filter(move |node| bits & 1 << node != 0)
+}
+
+fn group_of(groups: &[u64], node: usize) -> u64 {
+    groups.iter().copied().find(|group| group & 1 << node != 0).unwrap_or(0)
+}
+
+impl Period {
+    fn broken(&self) -> u64 {
+        let Health { down, silent, sick, slow, rebuilding, .. } = self.health;
+        down | silent | sick | slow | rebuilding
+    }
+
+    fn is_dead(&self, one: usize, other: usize) -> bool {
+        self.cuts.contains(&(one, other)) || self.cuts.contains(&(other, one))
+    }
+
+    /// Returns the nodes of a group that have a dead link within it.
+    fn cut_within(&self, group: u64) -> u64 {
+        let links = self.cuts.iter().map(|(one, other)| 1 << one | 1 << other);
+        links.filter(|link| link & group & self.health.members == *link).fold(0, |all, link| all | link)
+    }
+
+    fn is_calm(&self) -> bool {
+        self.broken() == 0 && self.health.changes == 0 && self.cuts.is_empty() && self.struck == 0
+    }
+}
+
+impl Timeline {
+    pub fn new(world: &World) -> Timeline {
+        let (mut racks, mut datacenters) = (Vec::new(), Vec::new());
+        for (at, node) in world.nodes.iter().enumerate() {
+            for (groups, number) in [(&mut racks, node.place.rack), (&mut datacenters, node.place.datacenter as usize)]
+            {
+                groups.resize(groups.len().max(number + 1), 0);
+                groups[number] |= 1 << at;
+            }
+        }
+        // A new cluster serves when its nodes have met.
+        let rebuilding = racks.iter().sum();
+        Timeline { racks, datacenters, periods: Vec::new(), rebuilding, changes: 0, struck: 0, faulty_at: 0 }
+    }
+
+    /// A fault strikes a node that leaves no trace in the world, such as the reset of a connection.
+    pub fn strike(&mut self, node: usize) {
+        self.struck |= 1 << node;
+    }
+
+    pub fn on_loss(&mut self, node: usize) {
+        self.rebuilding |= 1 << node;
+        self.strike(node);
+    }
+
+    pub fn on_ring_change(&mut self) {
+        self.changes += 1;
+    }
+
+    /// All nodes claim to be ready, so their earlier faults explain nothing any more. Several nodes that have lost their votes get
+    /// them back only in an election, and their status does not show that.
+    pub fn on_settled(&mut self) {
+        self.changes = 0;
+        if self.rebuilding.is_power_of_two() || self.faulty_at == 0 {
+            self.rebuilding = 0;
+        }
+    }
+
+    pub fn is_any_rebuilding(&self) -> bool {
+        self.rebuilding != 0
+    }
+
+    /// Records the present faults. The caller does that after every step and every fault.
+    pub fn observe(&mut self, world: &World) {
+        let mut health = Health::default();
+        for (at, node) in world.nodes.iter().enumerate().filter(|(_, node)| !node.place.tokens.is_empty()) {
+            let is_sick = !node.is_datastore_up
+                || node.datastore.is_refusing
+                || node.datastore_paused_until > world.now
+                || node.is_disk_full;
+            health.members |= 1 << at;
+            health.down |= u64::from(node.writer.is_none()) << at;
+            health.silent |=
+                u64::from(node.paused_until > world.now || node.is_stopping || node.place.is_removed) << at;
+            health.sick |= u64::from(is_sick) << at;
+            health.slow |= u64::from(crate::faults::lags(node)) << at;
+        }
+        health.silent &= !health.down;
+        if health.down | health.silent | health.sick | health.slow | self.struck != 0 || !world.cuts.is_empty() {
+            self.faulty_at = world.now;
+        } else if world.now >= self.faulty_at + if self.rebuilding.is_power_of_two() { REBUILD } else { REBUILDS } {
+            self.rebuilding = 0;
+        }
+        (health.rebuilding, health.changes) = (self.rebuilding & health.members, self.changes);
+        let last = self.periods.last();
+        if last.is_some_and(|last| last.health == health && last.cuts == world.cuts && last.struck | self.struck == 0) {
+            return;
+        }
+        let before = last.map_or(health, |last| last.health);
+        let new_cuts = world.cuts.iter().filter(|cut| last.is_none_or(|last| !last.cuts.contains(cut)));
+        let ends = new_cuts.filter(|(one, other)| group_of(&self.datacenters, *one) & 1 << other != 0);
+        let struck = std::mem::take(&mut self.struck)
+            | health.silent & !before.silent
+            | health.sick & !before.sick
+            | ends.fold(0, |all, (one, other)| all | 1 << one | 1 << other);
+        // A node that leaves the ring ends, too.
+        let killed = health.down & !before.down | before.members & !health.members;
+        self.periods.push(Period { from: world.now, health, cuts: world.cuts.clone(), killed, struck });
+    }
+
+    fn between(&self, from: u64, to: u64) -> &[Period] {
+        let first = self.periods.partition_point(|period| period.from < from).saturating_sub(1);
+        &self.periods[first..self.periods.partition_point(|period| period.from <= to).max(first)]
+    }
+
+    /// Returns the time from which the cluster has been at rest until `now`.
+    pub fn calm_since(&self, now: u64) -> Option<u64> {
+        let earlier = self.between(0, now);
+        let calm = earlier.iter().rev().take_while(|period| period.is_calm()).last()?;
+        Some(calm.from + SILENCE_NOTICED).filter(|since| *since <= now)
+    }
+
+    /// Returns true if the replica of a node's rack may not have served it at some time of this period.
+    pub fn may_fail_over(&self, node: usize, from: u64, to: u64) -> bool {
+        let (rack, datacenter) = (group_of(&self.racks, node), group_of(&self.datacenters, node));
+        self.between(from.saturating_sub(SILENCE_NOTICED), to).iter().any(|period| {
+            // A replica that is cut off may have void decisions, or has to catch up.
+            (period.broken() | period.struck | period.cut_within(datacenter)) & rack != 0 || period.health.changes > 0
+        })
+    }
+
+    /// Returns true if a reply has succeeded in time, or the schedule explains why it has not.
+    pub fn explains(&self, attempt: &Attempt, may_await_copy: bool) -> bool {
+        let began = match attempt.error {
+            Some(_) => attempt.began,
+            None if attempt.ended - attempt.began > SLOW => attempt.ended - SLOW,
+            None => return true,
+        };
+        let is_local = attempt.level == Level::One
+            && !attempt.needs_leader
+            && !self.may_fail_over(attempt.node, began, attempt.ended);
+        let scope = match attempt.level {
+            Level::EachQuorum => u64::MAX,
+            _ if is_local => group_of(&self.racks, attempt.node),
+            _ => group_of(&self.datacenters, attempt.node),
+        };
+        let since = |window: u64| self.between(began.saturating_sub(window), attempt.ended).iter();
+        let has_begun = |window, nodes: fn(&Period) -> u64| {
+            since(window).any(|period| period.from + window >= began && nodes(period) & scope != 0)
+        };
+        has_begun(KILL_NOTICED, |period| period.killed)
+            || has_begun(SILENCE_NOTICED, |period| period.struck)
+            || since(RETURN).any(|period| {
+                let is_any_broken = period.broken() != 0 || !period.cuts.is_empty();
+                !is_local && self.prevents(period, attempt, scope) || may_await_copy && is_any_broken
+            })
+    }
+
+    /// Returns true if a request cannot count on being served during this period.
+    fn prevents(&self, period: &Period, attempt: &Attempt, scope: u64) -> bool {
+        let Health { members, down, silent, slow, changes, .. } = period.health;
+        let (own, running) = (1 << attempt.node, members & scope & !down & !silent);
+        let is_isolated = |node: &usize| {
+            let others = running & group_of(&self.datacenters, *node) & !(1 << node);
+            others != 0 && nodes_of(others).all(|other| period.is_dead(*node, other))
+        };
+        let isolated: u64 = nodes_of(running).filter(is_isolated).map(|node| 1 << node).sum();
+        let broken = (period.broken() | isolated) & scope;
+        // The two ends of one dead link reach each other through a third node.
+        let ends = period.cut_within(running & !isolated).count_ones();
+        let is_divided = ends > 2 || ends > 0 && (broken != 0 || running.count_ones() == 2);
+        if own & running == 0 || slow & scope != 0 || is_divided || changes > usize::from(broken == 0 && ends == 0) {
+            return true;
+        }
+        if own & isolated != 0 {
+            let is_complete = group_of(&self.racks, attempt.node) & members == own && period.broken() & own == 0;
+            return attempt.level != Level::One || !is_complete;
+        }
+        self.datacenters.iter().filter(|datacenter| *datacenter & scope != 0).any(|datacenter| {
+            let racks = self.racks.iter().filter(|rack| *rack & datacenter != 0);
+            let sound = racks.clone().filter(|rack| *rack & broken == 0).count();
+            sound <= if attempt.level == Level::One { 0 } else { racks.count() / 2 }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether an error at node 0 is explained, for a request that begins so long after these faults of three racks.
+    fn explained(faults: fn(&mut World), level: Level, needs_leader: bool) -> [bool; 3] {
+        let mut world = World::new(fastrand::Rng::with_seed(1), &[3]);
+        let mut timeline = Timeline::new(&world);
+        timeline.on_settled();
+        timeline.observe(&world);
+        world.now = 10_000;
+        faults(&mut world);
+        timeline.observe(&world);
+        [100, 1000, 3000].map(|after| {
+            let (began, error) = (world.now + after, Some(String::new()));
+            timeline
+                .explains(&Attempt { node: 0, level, needs_leader, began, ended: began + 5, error, key: None }, false)
+        })
+    }
+
+    #[test]
+    fn a_broken_minority_explains_errors_only_until_it_is_replaced() {
+        assert_eq!(explained(|_| {}, Level::Quorum, true), [false; 3]);
+        assert_eq!(explained(|world| world.kill(1, true), Level::Quorum, true), [true, false, false]);
+        assert_eq!(explained(|world| world.nodes[1].paused_until = u64::MAX, Level::Quorum, true), [true, true, false]);
+        assert_eq!(explained(|world| world.nodes[0].is_disk_full = true, Level::Quorum, true), [true, true, false]);
+        assert_eq!(explained(|world| world.cuts.extend([(0, 1)]), Level::Quorum, true), [true, true, false]);
+    }
+
+    #[test]
+    fn a_lost_majority_explains_no_error_at_dc_one() {
+        let kill_both = |world: &mut World| [1, 2].into_iter().for_each(|at| world.kill(at, true));
+        assert_eq!(explained(kill_both, Level::Quorum, true), [true; 3]);
+        assert_eq!(explained(kill_both, Level::One, true), [true, false, false]);
+        assert_eq!(explained(kill_both, Level::One, false), [false; 3]);
+        assert_eq!(explained(|world| world.cuts.extend([(0, 1), (0, 2)]), Level::Quorum, true), [true; 3]);
+    }
+}

@@ -1,0 +1,390 @@
+//! The schedule of a seed: episodes of faults in quick succession, each followed by a recovery.
+//!
+//! No replica is being rebuilt at the start of an episode. In a narrow seed only one host loses state in it. A wide seed has the same
+//! kind of schedule, with the clients of `workload` and with random features.
+
+use crate::clients::Clients;
+use crate::datastore::Policy;
+use crate::faults::{CHANGES, FAULTS, Fault, inject};
+use crate::features::{Feature, Features};
+use crate::host::Restored;
+use crate::losses::{Losses, Lost};
+use crate::progress::Timeline;
+use crate::ring::{Place, random_tokens};
+use crate::verdict::{self, Kind, Verdict};
+use crate::workload::{FIRST_CLIENT, Workload};
+use crate::world::{Slowness, World};
+
+/// The seeds from this one on have racks of unequal nodes, and change the ring.
+pub const FIRST_WITH_CHANGES: u64 = 1 << 32;
+/// In seeds with this bit the clients use several databases.
+pub const WITH_DATABASES: u64 = 1 << 40;
+pub const WIDE: u64 = 1 << 41;
+
+const SHAPES: &[&[usize]] = &[&[3], &[3], &[3], &[5], &[2], &[3, 1], &[2, 2], &[3, 3], &[1, 1, 1]];
+/// After the faults all replicas must be ready within this time, and after the last write equal within that one.
+const RECOVERY: u64 = 10_000;
+const CONVERGENCE: u64 = 2000;
+/// The operator looks so often at a cluster that does not recover.
+const OPERATOR_PERIOD: u64 = 2000;
+/// The last phase lasts until the requests that have reached the broken nodes have timed out, and new ones have followed.
+const LAST_PHASE: u64 = 3400;
+
+#[rustfmt::skip]
+const LASTING_FAULTS: &[Fault] = &[
+    Fault::Kill, Fault::Isolate, Fault::Pause, Fault::DatastoreDown, Fault::PauseDatastore, Fault::DatastoreRefuses, Fault::DiskFull,
+];
+
+/// The faults that a feature adds to those of a seed.
+const FEATURE_FAULTS: &[(Feature, &[Fault])] = &[
+    (Feature::SeveralLosses, &[Fault::DatastoreRollback, Fault::PowerFailure, Fault::StopWithoutFiles]),
+    (Feature::Removals, &[Fault::RemoveRunning, Fault::RemoveRunning]),
+    (Feature::Overflow, &[Fault::Isolate, Fault::CutDatacenter]),
+    (Feature::SlowDatastores, &[Fault::SlowDatastore, Fault::SlowDatastore]),
+    (Feature::NoDirectory, &[Fault::Kill, Fault::Kill, Fault::Stop]),
+    (Feature::Flushes, &[Fault::FlushKeys, Fault::FlushMarker]),
+    (
+        Feature::Snapshots,
+        &[Fault::Restore(Restored::Host), Fault::Restore(Restored::Files), Fault::Restore(Restored::Datastore)],
+    ),
+];
+
+/// Narrows what seeds play.
+#[derive(Clone, Copy)]
+pub struct Focus<'a> {
+    /// Unless it is empty, only these faults occur.
+    pub faults: &'a [Fault],
+    pub features: Option<Features>,
+}
+
+/// A fault that a seed has had.
+#[derive(Clone, Copy)]
+pub struct Injected {
+    pub at: u64,
+    pub fault: Fault,
+}
+
+pub struct Run {
+    pub world: World,
+    pub features: Features,
+    pub clients: Option<Clients>,
+    pub workload: Option<Workload>,
+    pub timeline: Timeline,
+    pub losses: Losses,
+    pub injected: Vec<Injected>,
+    evicting_rack: Option<usize>,
+    /// For the choices that only wide seeds make. Narrow seeds depend on each number that they draw from the world.
+    random: fastrand::Rng,
+}
+
+/// The end of a seed before its final checks.
+type Abort = (Kind, String);
+
+impl World {
+    /// Returns the wall clock of each node.
+    pub fn clocks(&self) -> impl Iterator<Item = u64> {
+        (0..self.nodes.len()).map(|at| self.wall_millis(at))
+    }
+}
+
+/// Returns the tokens of one to three nodes, and of two spare ones.
+fn random_rack(random: &mut fastrand::Rng) -> Vec<Vec<u32>> {
+    let mut nodes: Vec<Vec<u32>> = Vec::new();
+    for _ in 0..random.usize(1..4) {
+        let tokens = random_tokens(random);
+        nodes.extend(nodes.iter().flatten().all(|token| !tokens.contains(token)).then_some(tokens));
+    }
+    [nodes, vec![Vec::new(); 2]].concat()
+}
+
+pub fn play(seed: u64, focus: Focus<'_>) -> Verdict {
+    let (mut random, mut wide_random) = (fastrand::Rng::with_seed(seed), fastrand::Rng::with_seed(!seed));
+    let (is_wide, has_databases) = (seed & WIDE != 0, seed & WITH_DATABASES != 0);
+    let features = match is_wide {
+        true => focus.features.unwrap_or(Features::random(&mut wide_random)),
+        false => Features::of(&[Feature::FixedKeys]),
+    };
+    let racks = SHAPES[random.usize(..SHAPES.len())];
+    let mut kinds: Vec<Fault> = (0..random.usize(2..7)).map(|_| FAULTS[random.usize(..FAULTS.len())]).collect();
+    let has_changes = seed & !(WITH_DATABASES | WIDE) >= FIRST_WITH_CHANGES;
+    if has_changes {
+        kinds.extend((0..random.usize(2..8)).map(|_| CHANGES[random.usize(..CHANGES.len())]));
+    }
+    kinds.extend(FEATURE_FAULTS.iter().filter(|(feature, _)| features.has(*feature)).flat_map(|(_, faults)| *faults));
+    if !focus.faults.is_empty() {
+        kinds = focus.faults.to_vec();
+    }
+    kinds.extend([Fault::Start, Fault::Start, Fault::Reconnect]);
+    tracing::info!("racks {racks:?}, faults {kinds:?}, features {features:?}");
+    let mut world =
+        if has_changes { World::with_tokens(random, racks, random_rack) } else { World::new(random, racks) };
+    let mut run = Run {
+        clients: features.has(Feature::FixedKeys).then(|| Clients::new(&mut world, has_databases)),
+        workload: is_wide.then(|| Workload::new(&world, wide_random.fork(), features, has_databases)),
+        timeline: Timeline::new(&world),
+        losses: Losses::new(racks),
+        injected: Vec::new(),
+        evicting_rack: None,
+        random: wide_random,
+        features,
+        world,
+    };
+    run.equip();
+    let mut verdict = match run.play(&kinds) {
+        Ok(()) => verdict::judge(&mut run),
+        Err((kind, text)) => Verdict::of_abort(kind, text, &run),
+    };
+    verdict.setting = format!("racks {racks:?}, features {features:?}");
+    verdict
+}
+
+impl Run {
+    /// Gives the nodes what the features ask for.
+    fn equip(&mut self) {
+        let (world, has) = (&mut self.world, |feature| self.features.has(feature));
+        // 100 Mbit/s carry a large value to all replicas within a second, and 10 Mbit/s carry the small ones.
+        let bandwidth = if has(Feature::LargeValues) || has(Feature::Overflow) { 12_500_000 } else { 1_250_000 };
+        for node in &mut world.nodes {
+            node.bandwidth = has(Feature::LimitedLinks).then_some(bandwidth);
+            node.is_memory_only = has(Feature::NoDirectory);
+            node.policy = if has(Feature::Eviction) { Policy::AllKeys } else { Policy::NoEviction };
+            if has(Feature::SlowDatastores) {
+                node.slowness = Slowness { micros_per_command: self.random.u64(..200), nanos_per_byte: 2 };
+            }
+        }
+        self.evicting_rack =
+            has(Feature::Eviction).then(|| world.nodes[self.random.usize(..world.nodes.len())].place.rack);
+        if has(Feature::Overflow) || has(Feature::LargeValues) {
+            world.bytes_max = if has(Feature::Overflow) { 128 << 10 } else { 64 << 20 };
+            for at in world.members() {
+                world.kill(at, true);
+                world.start(at);
+            }
+        }
+    }
+
+    fn play(&mut self, kinds: &[Fault]) -> Result<(), Abort> {
+        for _ in 0..self.world.random.usize(1..4) {
+            self.play_episode(kinds)?;
+        }
+        if self.features.has(Feature::BrokenMinority) {
+            self.break_minority()?;
+        }
+        self.stop_clients();
+        if !self.await_recovery(|run| run.unanswered().is_empty())? {
+            return Err(
+                self.stuck(&format!("the replicas do not become ready, or do not answer {:?}", self.unanswered()))
+            );
+        }
+        self.run(CONVERGENCE)?;
+        if self.world.is_settled(true) { Ok(()) } else { Err(self.stuck("the replicas do not come to rest")) }
+    }
+
+    /// Waits until the cluster has recovered. Returns the time before which all acknowledged writes have reached all replicas.
+    fn begin_episode(&mut self) -> Result<u64, Abort> {
+        if !self.await_recovery(|_| true)? {
+            return Err(self.stuck("the replicas do not become ready"));
+        }
+        self.timeline.on_settled();
+        self.run(600)?;
+        let settled = self.world.now.saturating_sub(if self.features.has_delays() { 3000 } else { 300 });
+        self.losses.begin_episode(settled);
+        Ok(settled)
+    }
+
+    /// Returns false if the replicas do not become ready in time, or the condition does not hold by then.
+    fn await_recovery(&mut self, is_done: fn(&Run) -> bool) -> Result<bool, Abort> {
+        for _ in 0..RECOVERY / OPERATOR_PERIOD {
+            if self.run_until(OPERATOR_PERIOD, |run| run.world.is_settled(false) && is_done(run))? {
+                return Ok(true);
+            }
+            self.give_up_diverged()?;
+        }
+        Ok(false)
+    }
+
+    /// The operator rebuilds a node whose writes cannot be merged with those of the others. That loses what only this node has.
+    fn give_up_diverged(&mut self) -> Result<(), Abort> {
+        for at in self.world.members() {
+            if self.world.nodes[at].writer.as_ref().is_none_or(|writer| writer.status().diverged_from.is_empty()) {
+                continue;
+            }
+            // Each side needs writes that no log has any more.
+            let has_had = |fault| self.injected.iter().any(|one| one.fault == fault);
+            let causes = self.losses.racks_of_episode() + usize::from(self.features.has(Feature::Overflow));
+            if causes < 2 && !has_had(Fault::RemoveRunning) && !has_had(Fault::FlushMarker) {
+                return Err(self.stuck(&format!("node {at} has diverged, although its log has all that it lacks")));
+            }
+            if self.world.rebuild(at) {
+                tracing::info!("{} ms: the operator rebuilds node {at}", self.world.now);
+                self.losses.record(at, Lost { log: true, data: true }, &self.world);
+                self.timeline.on_loss(at);
+            }
+        }
+        Ok(())
+    }
+
+    fn play_episode(&mut self, kinds: &[Fault]) -> Result<(), Abort> {
+        let (settled, members) = (self.begin_episode()?, self.world.members());
+        let mut lossy = vec![members[self.world.random.usize(..members.len())]];
+        if self.features.has(Feature::SeveralLosses) {
+            lossy.extend((0..self.random.usize(1..4)).map(|_| members[self.random.usize(..members.len())]));
+        }
+        for at in lossy.iter().filter(|_| self.features.has(Feature::Snapshots)) {
+            if self.world.nodes[*at].place.snapshot.is_none() || self.random.bool() {
+                self.world.nodes[*at].place.snapshot = Some(self.world.snapshot(*at));
+            }
+        }
+        let pause = [40, 300, 1800][self.world.random.usize(..3)];
+        let pause = if self.features.has(Feature::Overflow) { 1800 } else { pause };
+        for _ in 0..self.world.random.usize(2..10) {
+            let world = &mut self.world;
+            let (fault, at) = (kinds[world.random.usize(..kinds.len())], world.random.usize(..world.nodes.len()));
+            let members = world.members();
+            let at = world.leader().filter(|_| world.random.bool()).unwrap_or(members[at % members.len()]);
+            let at = if fault.loses_state() { lossy[self.random.usize(..lossy.len())] } else { at };
+            self.inject(fault, at, settled);
+            let time = self.world.random.u64(1..pause);
+            self.run(time)?;
+        }
+        self.recover(settled)
+    }
+
+    fn inject(&mut self, fault: Fault, at: usize, settled: u64) {
+        let world = &mut self.world;
+        let Place { datacenter, rack, .. } = world.nodes[at].place;
+        let has_one_rack =
+            world.nodes.iter().all(|node| node.place.datacenter != datacenter || node.place.rack == rack);
+        let loss = match fault {
+            // The only replica of a datacenter takes its last writes with it.
+            Fault::Leave if has_one_rack => Fault::Remove.loss(),
+            Fault::Kill | Fault::Stop if world.nodes[at].is_memory_only => Fault::StopWithoutFiles.loss(),
+            Fault::DiskFull if world.nodes[at].is_memory_only => return,
+            _ => fault.loss(),
+        };
+        if let Some(lost) = loss {
+            self.losses.record(at, lost, world);
+            self.timeline.on_loss(at);
+            self.clients.iter_mut().filter(|_| lost.log).for_each(|clients| clients.excuse_since(settled, datacenter));
+        }
+        match fault {
+            Fault::LostConnection => self.timeline.strike(at),
+            Fault::FlushMarker => (0..world.nodes.len()).for_each(|at| self.timeline.on_loss(at)),
+            _ => {}
+        }
+        if fault.changes_ring() {
+            self.timeline.on_ring_change();
+        }
+        self.injected.push(Injected { at: world.now, fault });
+        inject(fault, at, world);
+        self.timeline.observe(world);
+    }
+
+    /// Ends all faults.
+    fn recover(&mut self, settled: u64) -> Result<(), Abort> {
+        self.world.cuts.clear();
+        // A node that stops ends within two seconds.
+        if !self.run_until(2000, |run| run.world.nodes.iter().all(|node| !node.is_stopping || node.writer.is_none()))? {
+            let nodes = 0..self.world.nodes.len();
+            let stopping: Vec<usize> = nodes.filter(|at| self.world.nodes[*at].is_stopping).collect();
+            stopping.into_iter().for_each(|at| self.world.kill(at, true));
+            self.timeline.observe(&self.world);
+        }
+        for at in 0..self.world.nodes.len() {
+            if self.world.nodes[at].place.is_removed {
+                self.losses.record(at, Fault::RemoveRunning.loss().unwrap_or_default(), &self.world);
+                self.timeline.on_ring_change();
+                self.world.end_removal(at);
+            }
+            self.inject(Fault::Start, at, settled);
+        }
+        let resumes = self.world.nodes.iter().map(|node| node.paused_until.max(node.datastore_paused_until)).max();
+        self.run(resumes.unwrap_or(0).saturating_sub(self.world.now) + 300)
+    }
+
+    /// Breaks a node in a minority of the racks of each datacenter, and perhaps one in a datacenter that has no such minority.
+    fn break_minority(&mut self) -> Result<(), Abort> {
+        let settled = self.begin_episode()?;
+        self.run_until(RECOVERY, |run| !run.timeline.is_any_rebuilding())?;
+        let (mut members, leader) = (self.world.members(), self.world.leader().filter(|_| self.random.bool()));
+        self.random.shuffle(&mut members);
+        members.sort_by_key(|at| Some(*at) != leader);
+        let mut racks = members
+            .iter()
+            .map(|at| (*at, &self.world.nodes[*at].place))
+            .map(|(at, place)| (place.datacenter, place.rack, at))
+            .collect::<Vec<_>>();
+        let mut seen = std::collections::BTreeSet::new();
+        racks.retain(|(_, rack, _)| seen.insert(*rack));
+        for datacenter in 0..=racks.iter().map(|(datacenter, ..)| *datacenter).max().unwrap_or(0) {
+            let own = || racks.iter().filter(|(one, ..)| *one == datacenter);
+            for (.., at) in own().take(((own().count() - 1) / 2).max(usize::from(datacenter == racks[0].0))) {
+                let fault = LASTING_FAULTS[self.random.usize(..LASTING_FAULTS.len())];
+                self.inject(fault, *at, settled);
+                match fault {
+                    Fault::Pause => self.world.nodes[*at].paused_until = u64::MAX,
+                    Fault::PauseDatastore => self.world.nodes[*at].datastore_paused_until = u64::MAX,
+                    _ => {}
+                }
+            }
+        }
+        self.run(LAST_PHASE)?;
+        // A request that only the end of the faults releases must have become a slow one by then.
+        self.stop_clients();
+        self.run_until(1400, |run| run.unanswered().is_empty())?;
+        for node in &mut self.world.nodes {
+            (node.paused_until, node.datastore_paused_until) = (0, 0);
+        }
+        self.recover(settled)
+    }
+
+    fn stop_clients(&mut self) {
+        self.clients.iter_mut().for_each(|clients| clients.is_stopped = true);
+        self.workload.iter_mut().for_each(|workload| workload.is_stopped = true);
+    }
+
+    fn unanswered(&self) -> Vec<String> {
+        let pending = self.workload.iter().flat_map(Workload::pending).map(ToString::to_string);
+        self.clients.iter().flat_map(Clients::unanswered).chain(pending).collect()
+    }
+
+    fn step(&mut self) -> Result<(), String> {
+        self.world.step();
+        self.timeline.observe(&self.world);
+        if let Some(workload) = &mut self.workload {
+            let replies: Vec<_> = self.world.replies.extract_if(.., |(client, _)| *client >= FIRST_CLIENT).collect();
+            replies.iter().try_for_each(|(client, bytes)| workload.on_reply(*client, bytes, &self.world))?;
+            self.world.deaths.iter().for_each(|node| workload.on_death(*node));
+            workload.step(&mut self.world);
+            if let Some(rack) = self.evicting_rack.filter(|_| self.random.u8(..40) == 0) {
+                workload.evict(rack, &mut self.world);
+            }
+        }
+        match &mut self.clients {
+            Some(clients) => clients.step(&mut self.world)?,
+            None => self.world.deaths.clear(),
+        }
+        Ok(())
+    }
+
+    fn run(&mut self, millis: u64) -> Result<(), Abort> {
+        self.run_until(millis, |_| false).map(drop)
+    }
+
+    /// Runs the world until the condition holds. Returns false if it does not within this time.
+    fn run_until(&mut self, limit: u64, is_done: impl Fn(&Run) -> bool) -> Result<bool, Abort> {
+        for _ in 0..limit {
+            self.step().map_err(|why| (Kind::Other, why))?;
+            if self.world.now.is_multiple_of(20) && is_done(self) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn stuck(&self, what: &str) -> Abort {
+        let status =
+            |node: &crate::world::Node| format!("\n{:?}", node.writer.as_ref().map(dynomite_log::Writer::status));
+        (Kind::Stuck, format!("{what}{}", self.world.nodes.iter().map(status).collect::<String>()))
+    }
+}
