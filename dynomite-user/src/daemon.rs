@@ -97,6 +97,8 @@ pub struct Components {
     pub resolver: Arc<Resolver>,
     pub clock: Clock,
     pub hint_file: Arc<HintFile>,
+    /// The facts from which the choice of the mode begins.
+    pub start: dynomite_mode::Start,
     pub notifier: Arc<Notifier>,
     pub predecessors: Arc<PredecessorLinks>,
 }

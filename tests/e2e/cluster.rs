@@ -27,6 +27,7 @@ mod log_removals;
 mod log_rings;
 mod log_scans;
 mod log_stream_ids;
+mod log_troubles;
 mod mixed_versions;
 mod one_rack;
 mod order;

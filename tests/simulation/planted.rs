@@ -12,6 +12,8 @@ const RULES: &[(Rule, &str)] = &[
     (Rule::Quiet, "the new log is given up without a fault"),
     (Rule::Comparison, "replicas differ: stray"),
     (Rule::Remainder, "replicas differ: key"),
+    (Rule::ClustersLog, "the log is left without an order"),
+    (Rule::ForeignDatabases, "another program's key is changed"),
 ];
 
 pub fn run(seeds: &Range<u64>, options: Options) -> Result<()> {

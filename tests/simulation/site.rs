@@ -68,7 +68,7 @@ impl Site {
 
     fn datastore_of(&self, target: Target) -> io::Result<Conversation> {
         let own = Conversation::of_datastore(Box::new(self.exchange.dial(vec![target]).remove(0)?), Protocol::Resp);
-        Ok(if self.log.is_some() { own.serving(self.log_settings().databases) } else { own })
+        Ok(if self.log.is_some() { own.serving(self.shared().mode.served(self.log_settings().databases)) } else { own })
     }
 
     /// Connects to these nodes at the same time. The flag is true within this datacenter.

@@ -439,7 +439,7 @@ impl World {
     fn start(&mut self, number: usize) {
         let mut others: Vec<RingNode> = self.members.iter().map(|member| member.spec.clone()).collect();
         let own = others.remove(number);
-        let saved = self.change.as_ref().map(|change| change.saved_ring(number));
+        let saved = self.change.as_ref().map(|change| change.saved_ring(number)).or_else(|| self.troubled_ring(number));
         let topology = Arc::new(saved.unwrap_or_else(|| Topology::build(own, others).expect("a ring")));
         let seed = self.random.bits();
         let heals = self.levels.heals;

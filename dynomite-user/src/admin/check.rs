@@ -83,7 +83,10 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
     for mismatch in &figures.mismatches {
         found.problem(address, format!("a link is refused: {mismatch}"), "correct the file of the node that is wrong");
     }
+    let trouble = report.server.not_ready.iter().find(|why| why.starts_with(dynomite_state::TROUBLE));
+    trouble.into_iter().for_each(|why| found.problem(address, why, "see docs/log.md"));
     match (report.state.as_str(), &figures.filling) {
+        _ if trouble.is_some() => {}
         _ if figures.is_datastore_up == Some(false) => {
             found.problem(address, "its datastore is down", "start it, or read the node's log if it runs");
         }
@@ -182,8 +185,8 @@ fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
         }
     }
     // The first node says why, and the others refer to it.
-    if let Some((_, log)) = logs().filter(|(_, log)| !log.enabled).min_by_key(|(_, log)| log.state.contains("says why"))
-    {
+    let plain = logs().filter(|(_, log)| !log.enabled && !log.state.starts_with(dynomite_state::TROUBLE));
+    if let Some((_, log)) = plain.min_by_key(|(_, log)| log.state.contains("says why")) {
         found.warning("cluster", format!("writes can be lost without the log ({})", log.state), "see docs/log.md");
     }
 }

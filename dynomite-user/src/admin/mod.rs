@@ -159,7 +159,8 @@ impl Admin {
         let required = datastore.missing_commands().required;
         let denied = (!required.is_empty()).then(|| format!("the datastore denies {}", required.join(" ")));
         let reasons = reasons.into_iter().filter_map(|(is_so, why)| is_so.then_some(why));
-        reasons.chain(datastore.fault().map(DatastoreFault::text)).map(str::to_owned).chain(denied).collect()
+        let reasons = reasons.chain(datastore.fault().map(DatastoreFault::text)).map(str::to_owned);
+        reasons.chain(denied).chain(self.control.replication.mode.trouble()).collect()
     }
 
     fn is_datastore_away(&self) -> bool {

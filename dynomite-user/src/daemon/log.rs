@@ -4,6 +4,7 @@ mod node;
 mod shown;
 pub mod staleness;
 
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -13,7 +14,7 @@ use std::{fs, io};
 use anyhow::Context as _;
 use dynomite_base::lock;
 use dynomite_log::Settings;
-use dynomite_mode::{Follower, LogView, ModeEnvironment, NodeOfLog, WriterThread};
+use dynomite_mode::{Follower, LogView, ModeEnvironment, NodeOfLog, Note, Start, WriterThread};
 use dynomite_proxy::connection::perform::IoSettings;
 use dynomite_replication::MemberJobs;
 use dynomite_state::{Phase, WriteTracker};
@@ -32,8 +33,7 @@ pub struct LogStart {
     pub jobs: Arc<MemberJobs>,
     /// Plain replication would fill an empty datastore.
     pub fills: bool,
-    /// The configuration lets a plain node change to the log.
-    pub may_return: bool,
+    pub start: Start,
 }
 
 pub struct LogThread {
@@ -48,11 +48,24 @@ pub fn has_files(config: &Config) -> bool {
     state_file::path(config, "log").is_some_and(|path| path.exists())
 }
 
+/// A note is an empty file in the log's directory, which earlier releases ignore.
+fn note_path(config: &Config, note: Note) -> Option<PathBuf> {
+    Some(state_file::path(config, "log")?.join(match note {
+        Note::ClustersLog => "all-members",
+        Note::OnlyFirstDatabase => "only-first-database",
+    }))
+}
+
+pub fn has_note(config: &Config, note: Note) -> bool {
+    note_path(config, note).is_some_and(|path| path.exists())
+}
+
 impl ModeEnvironment for Cluster {
     fn log_settings(&self) -> Settings {
         let config = &self.config;
         Settings {
             databases: config.served_databases(),
+            has_default_databases: config.databases.is_none() && config.served_databases().count > 1,
             partitioner: config.partitioner.clone(),
             bytes_max: config.log_bytes_max,
             keys_per_second: config.heal_keys_per_second,
@@ -88,6 +101,15 @@ impl ModeEnvironment for Cluster {
 
     fn delete_log_files(&self) -> io::Result<()> {
         state_file::path(&self.config, "log").filter(|files| files.exists()).map_or(Ok(()), fs::remove_dir_all)
+    }
+
+    fn has_note(&self, note: Note) -> bool {
+        has_note(&self.config, note)
+    }
+
+    fn save_note(&self, note: Note) -> io::Result<()> {
+        let path = note_path(&self.config, note).filter(|_| self.has_log_files());
+        path.map_or(Ok(()), |path| state_file::replace(&path, ".new", b"").map(drop))
     }
 }
 
@@ -135,11 +157,11 @@ impl WriterThread for Writers {
 
 impl LogThread {
     pub fn start(cluster: Arc<Cluster>, start: LogStart) -> anyhow::Result<LogThread> {
-        let LogStart { prepared, io, jobs, fills, may_return } = start;
+        let LogStart { prepared, io, jobs, fills, start } = start;
         let (chooses, view) = (cluster.control.replication.mode.phase() == Phase::Undecided, LogView::default());
         let shown = ShownLog { cluster: cluster.clone(), status: view.status.clone(), nodes: view.nodes.clone() };
         let log = LogThread { writer: Arc::default(), shown: Arc::new(shown), chooses };
-        let follower = Follower::new(cluster.clone(), jobs, view, fills, may_return);
+        let follower = Follower::new(cluster.clone(), jobs, view, start, fills);
         let mut writers = Writers { cluster, io, prepared: Some(prepared), ended: None, thread: log.writer.clone() };
         std::thread::Builder::new()
             .name("log-choice".to_owned())

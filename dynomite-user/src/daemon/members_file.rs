@@ -23,10 +23,10 @@ impl MembersFile {
         Some(MembersFile { path, configured: members::topology(config).ok()? })
     }
 
-    /// `None`: there is no file that can be used.
-    pub fn load(&self) -> Option<Vec<Seed>> {
-        // Version 1 has no checksum, but the end of its last line shows whether it is cut.
-        let is_of_version_1 = |text: &str| !text.starts_with('#') && (text.is_empty() || text.ends_with('\n'));
+    /// `None`: there is no file. The error says why it cannot be used.
+    pub fn load(&self) -> Result<Option<Vec<Seed>>, String> {
+        // Version 1 has no checksum, but the end of its last line shows whether it is cut. An empty file may be cut, too.
+        let is_of_version_1 = |text: &str| !text.starts_with('#') && text.ends_with('\n');
         let parse = |text: String| match list::parse(text.as_bytes()) {
             Ok(list) if list.refused.is_empty() => Ok(list.seeds),
             Ok(list) => {
@@ -34,8 +34,7 @@ impl MembersFile {
             }
             Err(why) => Err(format!("{} is damaged: {why}", self.path.display())),
         };
-        let saved = state_file::load(&self.path, is_of_version_1).and_then(|text| text.map(parse).transpose());
-        let saved = saved.inspect_err(|why| tracing::warn!("the saved members are not used: {why}")).ok()??;
+        let saved = state_file::load(&self.path, is_of_version_1).and_then(|text| text.map(parse).transpose())?;
         // A member that had the address of this node is learned again, with its new one.
         let is_free = |seed: &Seed| {
             self.configured.find(&seed.host, seed.port).is_none()
@@ -44,7 +43,7 @@ impl MembersFile {
                     .iter()
                     .all(|token| self.configured.holder(&seed.datacenter, &seed.rack, *token).is_none())
         };
-        Some(saved.into_iter().filter(is_free).collect())
+        Ok(saved.map(|saved| saved.into_iter().filter(is_free).collect()))
     }
 
     pub fn save(&self, topology: &Topology) {

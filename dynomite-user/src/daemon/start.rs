@@ -9,7 +9,7 @@ use anyhow::{Context as _, anyhow, bail};
 use dynomite_base::{Clock, Registry, Stat, always};
 use dynomite_cluster::seeds::{TIMEOUT_FIRST, environment};
 use dynomite_cluster::{MemberList, PeerRegistry, Provider, Resolver};
-use dynomite_mode::{Configured, Start};
+use dynomite_mode::{Configured, Note, Start};
 use dynomite_protocol::Protocol;
 use dynomite_replication::MemberJobs;
 use dynomite_replication::healing::absence::others_serve;
@@ -67,13 +67,18 @@ pub fn find_seeds(config: &mut Config) -> anyhow::Result<Seeds> {
         }
     }
     let members_file = MembersFile::of(config).filter(|_| provider.is_none());
-    let list = match members_file.as_ref().and_then(MembersFile::load) {
+    let list = match members_file.as_ref().map_or(Ok(None), MembersFile::load) {
         _ if provider.is_some() => MemberList::Awaited,
-        Some(saved) => {
+        Ok(Some(saved)) => {
             members::add_seeds(config, saved);
             MemberList::Loaded
         }
-        None => MemberList::None,
+        Ok(None) => MemberList::None,
+        Err(why) => {
+            tracing::warn!("the saved members are not used: {why}");
+            // A node without seeds would otherwise begin a new cluster if its members do not call soon.
+            if config.seeds.is_empty() && identity::is_saved(config) { MemberList::InDoubt } else { MemberList::None }
+        }
     };
     Ok(Seeds { provider, verifier, members_file, moves: Arc::new(moves.into()), list, of_file })
 }
@@ -146,7 +151,9 @@ pub fn create_components(
         configured: configured_mode(&config, &options)?,
         has_seed_provider: seeds.provider.is_some(),
         gossips: config.enable_gossip,
+        has_saved_members: seeds.list == MemberList::Loaded,
         has_log_files: super::log::has_files(&config),
+        had_clusters_log: super::log::has_note(&config, Note::ClustersLog),
         is_log_stale,
     };
     start.begin(&control.replication.mode, &seeds.verifier, &topology, clock.now());
@@ -177,6 +184,7 @@ pub fn create_components(
         resolver,
         clock,
         hint_file,
+        start,
         notifier,
         predecessors,
     })
@@ -263,7 +271,7 @@ pub fn start_workers(
     let (jobs, fills) = (MemberJobs::new(cluster.clone()), fills_at_start(config, &parts.options));
     let start = |prepared| {
         let io = workers.source.settings(config).io;
-        LogThread::start(cluster.clone(), LogStart { prepared, io, jobs: jobs.clone(), fills, may_return })
+        LogThread::start(cluster.clone(), LogStart { prepared, io, jobs: jobs.clone(), fills, start: parts.start })
     };
     let log = prepared.map(start).transpose()?;
     Ok(RunningNode { workers, cluster, seed_lists, jobs, log })

@@ -321,6 +321,20 @@ fn a_members_file_that_is_cut_or_newer_is_not_used() {
 }
 
 #[test]
+fn a_node_with_an_empty_members_file_begins_no_new_cluster() {
+    let (mut cluster, directories) = start_with_gossip(Shape::embedded(1, 2, 1)).expect("embedded datastores");
+    cluster.members.iter_mut().for_each(|member| _ = member.node.stop());
+    std::fs::write(state_file(&directories[0], "members-"), "").expect("the file is written");
+    let node = &mut cluster.members[0].node;
+    node.settings.lines.retain(|line| line != "dyn_seeds:" && !line.starts_with("- "));
+    node.launch();
+    until("it has waited for its members", || node.log().contains("no node that knows the ring has answered"));
+    assert!(node.log().contains("is damaged") && !is_ready(node));
+    cluster.members[1].node.restart();
+    until_ready(&cluster);
+}
+
+#[test]
 fn a_hints_file_of_a_newer_release_is_left_as_it_is() {
     let (mut cluster, directories) = start_with_gossip(Shape::embedded(1, 2, 1)).expect("embedded datastores");
     let node = &mut cluster.members[1].node;

@@ -69,6 +69,25 @@ fn init_keeps_what_it_has_written_and_writes_nothing_after_an_error() {
     assert_eq!((read("a/dynomite.yml"), read("e/password")), ("edited".to_owned(), read("a/password")));
 }
 
+#[test]
+fn a_new_cluster_with_several_racks_requires_the_log_and_added_hosts_follow_their_cluster() {
+    for (first, line) in [
+        ("d/r1=a d/r2=b", Some("replication: log")),
+        ("d/r1=a e/r1=b --set replication=auto", Some("replication: auto")),
+        ("d/r1=a,b", None),
+        ("d/r1=a d/r2=b --set data_store=1", None),
+        ("d/r1=a d/r2=b --set read_repairs_enabled=true", None),
+    ] {
+        let root = tempfile::tempdir().unwrap();
+        for hosts in [first, "d/r3=c"] {
+            run(Path::new("unused"), &format!("init {} {hosts}", root.path().display()), 0);
+        }
+        for file in ["a", "c"].map(|host| fs::read_to_string(root.path().join(host).join("dynomite.yml")).unwrap()) {
+            assert_eq!(file.lines().map(str::trim).find(|line| line.starts_with("replication")), line, "{first}");
+        }
+    }
+}
+
 /// A release must read what earlier ones have stored.
 #[test]
 fn a_cluster_file_of_format_1_gets_a_node() {
@@ -77,5 +96,6 @@ fn a_cluster_file_of_format_1_gets_a_node() {
     run(Path::new("unused"), &format!("init {} d/r2=c", root.path().display()), 0);
     let [file, seeds] = ["c/dynomite.yml", "c/seeds"].map(|name| fs::read_to_string(root.path().join(name)).unwrap());
     assert!(file.contains("cluster_name: sample\n") && file.contains("timeout: 900\n"), "{file}");
+    assert!(!file.contains("replication"), "{file}");
     assert_eq!(seeds, "a:8101:r1:d:0\nc:8101:r2:d:0\n");
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dynomite_base::lock;
 use dynomite_log::Settings;
-use dynomite_mode::{ModeEnvironment, NodeOfLog, WriterThread};
+use dynomite_mode::{ModeEnvironment, NodeOfLog, Note, WriterThread};
 use dynomite_replication::Environment as _;
 use dynomite_state::Phase;
 
@@ -45,7 +45,7 @@ impl Site {
 
 impl ModeEnvironment for Site {
     fn log_settings(&self) -> Settings {
-        Settings { adopts_keys: false, ..Settings::default() }
+        Settings { adopts_keys: false, has_default_databases: true, ..Settings::default() }
     }
 
     fn workers(&self) -> usize {
@@ -75,6 +75,18 @@ impl ModeEnvironment for Site {
 
     fn delete_log_files(&self) -> io::Result<()> {
         lock(self.disk()).delete();
+        Ok(())
+    }
+
+    fn has_note(&self, note: Note) -> bool {
+        lock(self.disk()).notes.contains(&note)
+    }
+
+    fn save_note(&self, note: Note) -> io::Result<()> {
+        let mut disk = lock(self.disk());
+        if disk.has_files() {
+            disk.notes.insert(note);
+        }
         Ok(())
     }
 }

@@ -6,18 +6,20 @@
 mod checks;
 mod clients;
 mod processes;
+mod troubles;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dynomite_base::Moment;
-use dynomite_mode::LogView;
+use dynomite_mode::{LogView, Start};
 use dynomite_ring::{ConsistencyLevel, Token};
 use dynomite_state::Phase;
 use dynomite_tests::random::Random;
 
 use self::clients::{Key, WritingClient};
 use self::processes::Setup;
+use self::troubles::Trouble;
 use super::{Member, Scenario, World, ring_node};
 use crate::faults::Fault;
 use crate::node::Levels;
@@ -27,6 +29,7 @@ use crate::writer::Disk;
 const TICK: Duration = Duration::from_millis(4);
 const GOSSIP_ROUND: Duration = Duration::from_millis(200);
 const FIRST_KEYS: usize = 20;
+const OTHER_KEY: &[u8] = b"other";
 
 pub struct Modes {
     hosts: Vec<Host>,
@@ -47,6 +50,8 @@ pub struct Modes {
     must_keep_log: bool,
     /// The cluster has keys from before the log, and has not changed to it yet.
     has_plain_keys: bool,
+    /// The node whose datastore was empty then.
+    emptied: Option<usize>,
     pub counts: ModeCounts,
     /// The orders, the faults and the changes of modes.
     pub history: Vec<String>,
@@ -75,11 +80,16 @@ impl ModeCounts {
 struct Host {
     setup: Setup,
     disk: Arc<Mutex<Disk>>,
+    /// The facts with which its last process has started.
+    start: Option<Start>,
     view: LogView,
     /// The phase of its process, and the last pause for a change to the log.
     seen: Option<(Phase, u64)>,
     /// The node takes no more clients.
     is_stopping: bool,
+    trouble: Option<Trouble>,
+    /// Another program keeps `OTHER_KEY` in database 1 of its datastore, with the number of the host.
+    has_other_program: bool,
 }
 
 impl Modes {
@@ -101,9 +111,12 @@ impl Modes {
         let host = |_| Host {
             setup: Setup::Auto,
             disk: Arc::new(Disk::new(is_kept).into()),
+            start: None,
             view: LogView::default(),
             seen: None,
             is_stopping: false,
+            trouble: None,
+            has_other_program: false,
         };
         let modes = Modes {
             hosts: nodes.iter().map(host).collect(),
@@ -117,6 +130,7 @@ impl Modes {
             disturbed_at: Moment(0),
             must_keep_log: false,
             has_plain_keys: false,
+            emptied: None,
             counts: ModeCounts::default(),
             history: vec![format!("racks {shape:?} of {per_rack}, {level:?}, hints_directory: {is_kept}")],
         };
@@ -151,7 +165,10 @@ impl World {
     pub(super) fn play_modes(&mut self) -> Result<(), String> {
         self.begin_cluster()?;
         for _ in 0..=self.random.below(2) {
-            self.leave_and_return()?;
+            match self.random.one_in(3) {
+                true => self.trouble_one_node()?,
+                false => self.leave_and_return()?,
+            }
         }
         self.modes().unchecked = 0;
         self.expect_settled(Phase::Log)
@@ -165,6 +182,9 @@ impl World {
             let empty = (kind == 2).then(|| self.random.below(order.len()));
             self.note(format!("the datastores have keys, except that of node {empty:?}"));
             self.store_first_keys(empty);
+            if self.random.one_in(3) {
+                self.store_keys_of_other_program(empty);
+            }
         }
         for number in &order {
             self.modes().hosts[*number].setup = if is_upgrade { Setup::EarlierRelease } else { Setup::Auto };
@@ -191,7 +211,7 @@ impl World {
 
     /// Gives each owner the keys of a plain cluster.
     fn store_first_keys(&mut self, empty: Option<usize>) {
-        self.modes().has_plain_keys = true;
+        (self.modes().has_plain_keys, self.modes().emptied) = (true, empty);
         // Each node needs a key, or it is another empty one.
         let mut lacks_key: Vec<usize> = (0..self.members.len()).filter(|number| Some(*number) != empty).collect();
         for number in 0.. {
@@ -209,6 +229,14 @@ impl World {
                 self.members[owner].store.ask(&[b"SET", key.name.as_bytes(), b"1"], self.now);
             }
             self.modes().keys.push(key);
+        }
+    }
+
+    fn store_keys_of_other_program(&mut self, empty: Option<usize>) {
+        for number in (0..self.members.len()).filter(|number| Some(*number) != empty) {
+            let (now, value) = (self.now, number.to_string());
+            self.members[number].store.within(1, |store| store.ask(&[b"SET", OTHER_KEY, value.as_bytes()], now));
+            self.modes().hosts[number].has_other_program = true;
         }
     }
 
@@ -296,7 +324,7 @@ impl World {
     /// Lets the clients act, and the nodes save their hints.
     pub(super) fn follow_modes(&mut self) {
         self.spread_at = self.now + TICK;
-        if !self.ends.is_empty() {
+        if !self.ends.is_empty() || self.modes().hosts.iter().any(|host| host.trouble.is_some()) {
             self.modes().disturbed_at = self.now;
         }
         let state = |member: &Member| member.node.as_ref().map(|node| node.control.node.state());

@@ -1,22 +1,24 @@
 //! The log's directory of a simulated host. A process that is killed loses nothing that it has written.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dynomite_log::FileChange;
 use dynomite_log::record::Recovered;
+use dynomite_mode::Note;
 
 pub struct Disk {
     /// The node has `hints_directory`.
     pub is_kept: bool,
     /// An earlier release has run the node since the log was last open.
     pub is_stale: bool,
+    pub notes: BTreeSet<Note>,
     /// The files of each shard. `None`: the directory does not exist.
     shards: Option<BTreeMap<u64, Vec<Vec<u8>>>>,
 }
 
 impl Disk {
     pub fn new(is_kept: bool) -> Disk {
-        Disk { is_kept, is_stale: false, shards: None }
+        Disk { is_kept, is_stale: false, notes: BTreeSet::new(), shards: None }
     }
 
     pub fn has_files(&self) -> bool {

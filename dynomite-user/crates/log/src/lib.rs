@@ -51,7 +51,7 @@ mod watches;
 mod writer;
 
 pub use effect::{FUNCTIONS, Value};
-pub use marker::first_marker;
+pub use marker::{ONLY_FIRST_DATABASE, first_marker};
 pub use members::Ring;
 pub use position::{NodeId, Vector};
 pub use recorder::bare_libraries;

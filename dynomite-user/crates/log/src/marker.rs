@@ -90,6 +90,9 @@ pub fn tokens_of_field(field: &[u8]) -> Option<TokenSet> {
     str::from_utf8(field).ok()?.split(',').map(range).collect::<Option<Vec<_>>>().map(TokenSet::new)
 }
 
+/// A field beside the markers. It exists if the further databases had keys of another program when the log began.
+pub const ONLY_FIRST_DATABASE: &str = "only-first-database";
+
 impl Marker {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(160);

@@ -12,6 +12,8 @@ use crate::version::Version;
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub databases: Databases,
+    /// The configuration does not say how many databases are served, so `ONLY_FIRST_DATABASE` counts.
+    pub has_default_databases: bool,
     pub partitioner: Partitioner,
     /// The first commands of a connection to the datastore. Each has one reply.
     pub greeting: Vec<Vec<u8>>,
@@ -39,6 +41,7 @@ impl Default for Settings {
     fn default() -> Settings {
         Settings {
             databases: Databases::default(),
+            has_default_databases: false,
             partitioner: Partitioner::default(),
             greeting: Vec::new(),
             bytes_max: 256 << 20,

@@ -72,6 +72,8 @@ pub struct Status {
     pub is_full: bool,
     /// The datastore has keys that are not from the log, and the writer leaves it alone.
     pub has_foreign_keys: bool,
+    /// The writer has found `ONLY_FIRST_DATABASE`.
+    pub has_only_first_database: bool,
     /// The replicas whose writes cannot be merged with this node's. An operator must say whose keys stay.
     pub diverged_from: Vec<NodeId>,
     /// Entries in the log that the datastore does not have yet.

@@ -237,6 +237,8 @@ impl Writer {
         let is_held = |cx: &Context| self.cx.ring.has(cx.id) && !self.cx.ring.own.includes(&cx.tokens);
         status.shards_held = self.replicas().filter(|(_, cx)| is_held(cx)).count();
         status.bytes = self.replicas().map(|(replica, _)| replica.store().bytes()).sum();
+        status.has_only_first_database =
+            self.cx.settings.has_default_databases && self.cx.settings.databases.count == 1;
         status.is_needed = self.replicas().any(|(replica, cx)| replica.is_needed(cx));
         status.is_drained = !self.cx.is_willing && !status.is_needed && self.is_drained();
         let missing = match (self.cx.is_open, self.partition.has_failed) {

@@ -1,22 +1,21 @@
 //! Chooses between the log and plain replication at the start, and then watches for a reason to leave the log.
 //!
-//! Each handshake says how a node replicates (`Replicates`). A node with the files or the marker of a log chooses the
-//! log. A node with an empty datastore does so unless a member is plain. A node with other keys starts plain, because
-//! its neighbours may have begun a log only since they are empty.
+//! A node with the files or the marker of a log chooses the log, and so does a node with an empty datastore, unless `members`
+//! objects. A node with other keys starts plain, because its neighbours may have begun a log only since they are empty.
+//!
+//! A node whose own trouble rules out the log of its cluster is unready instead, because a plain node would end that log.
 
-use std::io;
 use std::time::Duration;
 
-use dynomite_base::log::shown;
 use dynomite_base::{Moment, lock};
-use dynomite_log::Settings;
-use dynomite_replication::Conversation;
-use dynomite_replication::healing::required_commands::is_denial;
 use dynomite_ring::{Node, Topology};
 use dynomite_state::identity::address_of;
-use dynomite_state::{Phase, Replicates};
+use dynomite_state::{Basis, DatastoreFault, Phase, Replicates, Rule};
 
-use crate::environment::ModeEnvironment;
+use crate::datastore::{self, Content, HAD_KEYS};
+use crate::environment::{ModeEnvironment, Note};
+use crate::members::{Members, ask_again};
+use crate::start::Start;
 use crate::view::LogView;
 
 const PERIOD: Duration = Duration::from_millis(5);
@@ -24,19 +23,20 @@ const PERIOD: Duration = Duration::from_millis(5);
 const ASK_PERIOD: Duration = Duration::from_millis(100);
 /// The first attempts to reach the members may take so long.
 const LINKS_TIMEOUT: Duration = Duration::from_millis(500);
-/// A node that has had the log waits so long for its seed provider to name the other racks.
-const RING_TIMEOUT: Duration = Duration::from_secs(10);
-const HAD_KEYS: &str = "the datastore had keys before the log";
-/// The commands that the log needs, apart from those of clients.
-const NEEDED: [&str; 7] =
-    ["PEXPIRETIME k", "DUMP k", "RESTORE k 0 v", "SCAN 0", "EVAL s 0", "SCRIPT LOAD s", "FUNCTION DUMP"];
+/// The members of a cluster call a node that has started within this time.
+const CALLERS_TIMEOUT: Duration = Duration::from_millis(2500);
+/// A datastore that refuses commands is tried again so often.
+const REFUSAL_PERIOD: Duration = Duration::from_secs(1);
+const LACKS_RACKS: &str = "its ring has one rack, but its cluster has had several; check its seeds and DNS, or start it \
+                           once with replication: plain if the other racks are gone for good";
+const HAS_FOREIGN_KEYS: &str = "its datastore has other keys; empty it, or run `dynomite admin rebuild`";
 
 /// Returns why `replication: auto` has no log on this ring.
 pub fn ring_objection(topology: &Topology) -> Option<&'static str> {
     topology.has_one_copy().then_some("the cluster has one rack")
 }
 
-/// Ends the log if it cannot serve the ring that the node is about to use.
+/// Ends the log if it cannot serve the ring that the node is about to use. Only an operator takes members out of a ring.
 pub fn on_next_ring(cluster: &dyn ModeEnvironment, next: &Topology) {
     let mode = &cluster.shared().mode;
     if let Some(why) = ring_objection(next).filter(|_| mode.has_log()) {
@@ -51,17 +51,43 @@ pub fn has_common_log(cluster: &dyn ModeEnvironment) -> bool {
         && cluster.topology().nodes().skip(1).all(|(_, node)| has_log(node) || !cluster.peer(node).has_links)
 }
 
-enum Content {
-    /// The datastore has the position of a log.
-    Logged,
-    Empty,
-    /// The reason why the log is not used.
-    Unsuited(String),
+/// The result of one look at the ring, the members and the datastore.
+enum Verdict {
+    Log,
+    /// With the reason.
+    Plain(String),
+    Wait,
+    /// The node waits until an operator or its seed provider ends this trouble.
+    Trouble(String),
+}
+
+pub struct Choice {
+    /// The writer must run, if only to deliver its last entries.
+    pub runs_writer: bool,
+    pub was_empty: bool,
 }
 
 pub struct Chooser<'a> {
     pub cluster: &'a dyn ModeEnvironment,
-    pub settings: &'a Settings,
+    pub start: Start,
+}
+
+/// The facts that a node has gathered while it chooses.
+struct Findings {
+    has_files: bool,
+    /// `None`: the datastore has not answered.
+    content: Option<Content>,
+    waited: Duration,
+    /// A node of another rack has shown the cluster's log in a handshake, although it may be no member of this ring.
+    has_met_log: bool,
+    /// The node was plain until then, so its keys are those of its own clients.
+    rejoins: bool,
+}
+
+impl Findings {
+    fn had_log(&self) -> bool {
+        self.has_files || self.content == Some(Content::Logged)
+    }
 }
 
 impl Chooser<'_> {
@@ -78,139 +104,179 @@ impl Chooser<'_> {
         if self.has_links() { Duration::ZERO } else { self.cluster.elapsed(started) }
     }
 
-    /// Returns true if the writer must run, if only to deliver its last entries.
-    pub fn choose(&self) -> bool {
-        let (cluster, mode) = (self.cluster, &self.cluster.shared().mode);
-        let has_files = cluster.has_log_files();
-        let has_provider = cluster.verifier().profile().has_seed_provider;
-        let (started, mut asks_at, mut content) = (cluster.now(), cluster.now(), None);
-        while !cluster.shared().node.is_draining() {
-            let (knows_ring, topology) = (cluster.shared().fence.knows_ring(), cluster.topology());
-            let (waited, has_member_with_log) = (cluster.elapsed(started), self.look_at_members(&topology));
-            let is_settled = cluster.has_tried_links() || waited >= LINKS_TIMEOUT;
-            if mode.objection().is_some() && !has_files {
-                return false;
+    /// Returns when the node has chosen or stops. `rejoins`: it was plain, and has met the log of its cluster.
+    pub fn choose(&self, rejoins: bool) -> Choice {
+        let (cluster, mode, started) = (self.cluster, &self.cluster.shared().mode, self.cluster.now());
+        let mut found = Findings {
+            has_files: cluster.has_log_files(),
+            content: None,
+            waited: Duration::ZERO,
+            has_met_log: rejoins,
+            rejoins,
+        };
+        let mut asks_at = started;
+        let runs_writer = loop {
+            found.waited = cluster.elapsed(started);
+            found.has_met_log |= cluster.verifier().take_met_log() && Rule::ClustersLog.holds();
+            match self.judge(&found, asks_at > started) {
+                _ if cluster.shared().node.is_draining() => break false,
+                Verdict::Log => break true,
+                Verdict::Plain(why) => {
+                    self.object(why);
+                    break found.has_files;
+                }
+                Verdict::Wait => self.set_trouble(None),
+                Verdict::Trouble(why) => self.set_trouble(Some(&why)),
             }
-            if knows_ring {
-                if mode.is_log_required() {
-                    return true;
-                }
-                let had_log = has_files || matches!(content, Some(Content::Logged));
-                let awaits_ring = had_log && has_provider && waited < RING_TIMEOUT;
-                match (ring_objection(&topology), &content) {
-                    (None, _) if had_log && (is_settled || mode.objection().is_some()) => return true,
-                    (None, _) if had_log => {}
-                    (None, None) if has_member_with_log && waited >= LINKS_TIMEOUT => return true,
-                    // A member that answers within this time may rule out the log before a request has reached it.
-                    (None, Some(Content::Empty))
-                        if is_settled && (self.has_links() || waited >= self.settings.alone_time) =>
-                    {
-                        return true;
-                    }
-                    (None, Some(Content::Unsuited(why))) => self.object(why),
-                    (Some(why), _) if !awaits_ring && asks_at > started => {
-                        self.object(why);
-                        return has_files;
-                    }
-                    _ => {}
-                }
-            }
-            if asks_at <= cluster.now() {
-                content = content.or_else(|| self.look_at_datastore().ok());
-                if content.is_none() && waited >= LINKS_TIMEOUT {
-                    self.ask_members(|_| false);
-                }
-                asks_at = cluster.now() + ASK_PERIOD;
-            } else {
+            if cluster.now() < asks_at {
                 cluster.sleep(PERIOD);
+                continue;
+            }
+            let has_trouble = mode.trouble().is_some();
+            if found.content.is_none() || has_trouble {
+                found.content = datastore::content(cluster).ok().or(found.content);
+            }
+            if found.waited >= LINKS_TIMEOUT && (found.content.is_none() || has_trouble) {
+                ask_again(cluster, |_, _, _| has_trouble);
+            }
+            asks_at = cluster.now() + if has_trouble { REFUSAL_PERIOD } else { ASK_PERIOD };
+        };
+        self.set_trouble(None);
+        let is_examined = found.had_log() || found.content == Some(Content::Empty);
+        if runs_writer && cluster.verifier().basis() < Some(Basis::Own) && is_examined {
+            cluster.verifier().announce(Replicates::Undecided, Basis::Own);
+        }
+        Choice { runs_writer, was_empty: found.content == Some(Content::Empty) }
+    }
+
+    /// `has_asked`: the datastore was asked at least once.
+    fn judge(&self, found: &Findings, has_asked: bool) -> Verdict {
+        let (cluster, mode, members) = (self.cluster, &self.cluster.shared().mode, Members::of(self.cluster));
+        let is_settled = cluster.has_tried_links() || found.waited >= LINKS_TIMEOUT;
+        let is_clusters =
+            members.has_clusters_log || found.has_met_log || cluster.verifier().basis() == Some(Basis::Cluster);
+        // A member that is not reached yet may show that the plain ones are alone.
+        let objection = members.objection(is_clusters || !is_settled).filter(|_| !mode.is_log_required());
+        match (mode.objection().or(objection), ring_objection(&cluster.topology())) {
+            (Some(why), _) if !found.has_files || cluster.shared().fence.knows_ring() => return Verdict::Plain(why),
+            _ if !cluster.shared().fence.knows_ring() => return Verdict::Wait,
+            _ if mode.is_log_required() => return Verdict::Log,
+            (_, Some(why)) if has_asked => return self.judge_one_rack(found, why),
+            (_, Some(_)) => return Verdict::Wait,
+            (_, None) => {}
+        }
+        let is_alone = !self.has_links() && found.waited < cluster.log_settings().alone_time;
+        let yields = is_clusters && !members.are_most_lone(true);
+        match &found.content {
+            Some(Content::Left) => {
+                cluster.verifier().announce(Replicates::Undecided, Basis::Cluster);
+                Verdict::Plain("this node has left the log before its start".to_owned())
+            }
+            _ if !is_settled => Verdict::Wait,
+            _ if found.had_log() => Verdict::Log,
+            None if members.has_log() && found.waited >= LINKS_TIMEOUT => Verdict::Log,
+            None => Verdict::Wait,
+            // A member that answers within this time may rule out the log before a request has reached it.
+            Some(Content::Empty) if is_alone => Verdict::Wait,
+            Some(Content::Empty | Content::Logged) => Verdict::Log,
+            // The writer leaves the keys alone, and passes requests to other replicas.
+            Some(Content::Keys) if yields => {
+                cluster.verifier().announce(Replicates::Undecided, Basis::Cluster);
+                Verdict::Log
+            }
+            Some(Content::Keys) => Verdict::Plain(HAD_KEYS.to_owned()),
+            Some(Content::Unsuited(why)) if yields => Verdict::Trouble(why.clone()),
+            Some(Content::Unsuited(why)) => Verdict::Plain(why.clone()),
+        }
+    }
+
+    fn judge_one_rack(&self, found: &Findings, why: &str) -> Verdict {
+        let has_no_seed = self.start.has_seed_provider && self.cluster.topology().is_alone();
+        // A rack with other keys may be the rest of a cluster, whose removed nodes call it.
+        let is_member =
+            found.rejoins || found.had_log() || !matches!(found.content, Some(Content::Keys | Content::Left));
+        match () {
+            () if found.has_met_log && is_member => Verdict::Trouble(LACKS_RACKS.to_owned()),
+            () if (found.had_log() || has_no_seed && is_member) && found.waited < CALLERS_TIMEOUT => Verdict::Wait,
+            () if found.had_log() && self.start.may_lack_members() && Rule::ClustersLog.holds() => {
+                Verdict::Trouble(LACKS_RACKS.to_owned())
+            }
+            // The datastore may have a marker.
+            () if has_no_seed && found.content.is_none() => Verdict::Wait,
+            () => {
+                // Other racks that do exist must keep their log.
+                self.cluster.verifier().announce(Replicates::Undecided, Basis::Own);
+                Verdict::Plain(why.to_owned())
             }
         }
-        false
+    }
+
+    /// Other nodes must not read the datastore of a node that waits, because it misses their writes.
+    fn set_trouble(&self, why: Option<&str>) {
+        let (shared, fault) = (self.cluster.shared(), |has_trouble: bool| has_trouble.then_some(DatastoreFault::Log));
+        let had_trouble = shared.mode.set_trouble(why);
+        if had_trouble != why.is_some() {
+            shared.datastore.report_datastore(fault(had_trouble), fault(why.is_some()));
+        }
     }
 
     /// Returns when the log begins to end, or the node stops.
     pub fn watch(&self, view: &LogView) {
-        let (cluster, mode) = (self.cluster, &self.cluster.shared().mode);
+        let (cluster, mode, verifier) = (self.cluster, &self.cluster.shared().mode, self.cluster.verifier());
         let goes_on = |_: &u64| mode.phase() == Phase::Log && !cluster.shared().node.is_draining();
-        for round in (0_u64..).take_while(goes_on).take_while(|_| !mode.is_log_required()) {
+        for round in (0_u64..).take_while(goes_on) {
+            let is_clusters = verifier.basis() == Some(Basis::Cluster);
             // A replica that workers reach and the writer does not may have left the log.
-            self.ask_members(|node| round % 5 == 4 && view.misses(node));
-            if lock(&view.status).has_foreign_keys {
-                self.object(HAD_KEYS);
+            let may_differ = |node: &Node, replicates, basis| {
+                view.misses(node) || replicates != Replicates::Log || !is_clusters && basis == Some(Basis::Guess)
+            };
+            if !mode.is_log_required() {
+                ask_again(cluster, |node, replicates, basis| round % 5 == 4 && may_differ(node, replicates, basis));
             }
-            let topology = cluster.topology();
-            self.look_at_members(&topology);
-            ring_objection(&topology).into_iter().for_each(|why| self.object(why));
+            self.follow_members(view);
+            if round % 10 == 0 {
+                self.keep_notes(round % 100 == 0);
+            }
             cluster.sleep(ASK_PERIOD);
         }
+        mode.set_trouble(None);
     }
 
-    /// Objects if a member has no log, or one that this release cannot read. Returns true if a member has the log.
-    fn look_at_members(&self, topology: &Topology) -> bool {
-        let (mut has_log, verifier) = (false, self.cluster.verifier());
-        for (_, node) in topology.nodes().skip(1).filter(|(_, node)| self.cluster.peer(node).has_links) {
-            let address = address_of(node);
-            match verifier.replicates_at(&address) {
-                None | Some(Replicates::Plain | Replicates::PlainForNow) => {
-                    self.object(format!("{} has no log", shown(&address)));
-                }
-                Some(Replicates::Log) if !verifier.reads_log_of(&address) => {
-                    self.object(format!("{} uses a newer version of the log", shown(&address)));
-                }
-                Some(Replicates::Log) => has_log = true,
-                Some(Replicates::Undecided) => {}
-            }
+    fn follow_members(&self, view: &LogView) {
+        let (cluster, verifier, members) = (self.cluster, self.cluster.verifier(), Members::of(self.cluster));
+        let (has_foreign_keys, is_ready) = {
+            let status = lock(&view.status);
+            (status.has_foreign_keys, status.obstacle.is_none() && status.shards > 0)
+        };
+        let one_rack = ring_objection(&cluster.topology());
+        if is_ready {
+            verifier.raise_basis(Replicates::Log, Basis::Own);
         }
-        has_log
-    }
-
-    /// Repeats the handshake with the members that had not chosen in the last one, and with those that `selects` names.
-    fn ask_members(&self, selects: impl Fn(&Node) -> bool) {
-        let (topology, verifier) = (self.cluster.topology(), self.cluster.verifier());
-        let is_open = |node: &Node| verifier.replicates_at(&address_of(node)) == Some(Replicates::Undecided);
-        let is_asked = |node: &Node| self.cluster.peer(node).has_links && (is_open(node) || selects(node));
-        self.cluster.nodes(&topology.nodes().skip(1).filter(|(_, node)| is_asked(node)).collect::<Vec<_>>());
-    }
-
-    fn look_at_datastore(&self) -> io::Result<Content> {
-        let mut datastore = self.cluster.datastore()?;
-        let keys = ask(&mut datastore, "DBSIZE")?;
-        let has_other_keys = datastore.used_databases().is_ok_and(|used| used.len() > 1);
-        let is_selected = !ask(&mut datastore, &format!("SELECT {}", self.settings.own_database()))?.starts_with(b"-");
-        let marker = ask(&mut datastore, &format!("EXISTS {}", self.settings.own_keys()[0]))?;
-        Ok(match () {
-            () if is_selected && marker == b":1\r\n" && !is_denial(&keys) => Content::Logged,
-            () if has_other_keys || matches!(keys[..], [b':', b'1'..=b'9', ..]) => {
-                Content::Unsuited(HAD_KEYS.to_owned())
-            }
-            () => self.refusal()?.map_or(Content::Empty, Content::Unsuited),
-        })
-    }
-
-    /// Returns which of the commands that the log needs the datastore refuses.
-    pub fn refusal(&self) -> io::Result<Option<String>> {
-        let (mut datastore, select) = (self.cluster.datastore()?, format!("SELECT {}", self.settings.own_database()));
-        let refusal = |name: &str| Ok(Some(format!("the datastore refuses {name}")));
-        match ask(&mut datastore, "DBSIZE")? {
-            keys if is_denial(&keys) => return refusal("DBSIZE"),
-            keys if !keys.starts_with(b":") => return Err(io::Error::other("the datastore is loading, or busy")),
-            _ => {}
+        let is_examined = verifier.basis() >= Some(Basis::Own);
+        if (members.has_clusters_log || members.have_all_log() && is_examined && one_rack.is_none())
+            && verifier.raise_basis(Replicates::Log, Basis::Cluster)
+        {
+            self.keep_notes(false);
         }
-        for line in [&select[..], "MULTI"] {
-            if ask(&mut datastore, line)? != b"+OK\r\n" {
-                return refusal(line);
-            }
-        }
-        // The datastore checks each command when it queues it. The connection ends without EXEC.
-        for line in NEEDED {
-            if is_denial(&ask(&mut datastore, line)?) {
-                return refusal(line.split(' ').next().unwrap_or(line));
-            }
-        }
-        Ok(None)
+        let is_clusters = verifier.basis() == Some(Basis::Cluster);
+        let of_keys = (has_foreign_keys && !is_clusters).then(|| HAD_KEYS.to_owned());
+        let why = of_keys.or(members.objection(is_clusters)).or(one_rack.map(str::to_owned));
+        why.into_iter().for_each(|why| self.object(why));
+        cluster.shared().mode.set_trouble((has_foreign_keys && is_clusters).then_some(HAS_FOREIGN_KEYS));
     }
-}
 
-fn ask(datastore: &mut Conversation, line: &str) -> io::Result<Vec<u8>> {
-    datastore.send(&line.split(' ').collect::<Vec<_>>()).and_then(|()| datastore.receive_frame())
+    /// Writes the notes again that a new directory or a restarted datastore lacks.
+    fn keep_notes(&self, asks_datastore: bool) {
+        let (cluster, spares) = (self.cluster, self.cluster.shared().mode.spares_databases());
+        let notes = [
+            (cluster.verifier().basis() == Some(Basis::Cluster), Note::ClustersLog),
+            (spares, Note::OnlyFirstDatabase),
+        ];
+        let mut missing = notes.into_iter().filter(|(holds, note)| *holds && !cluster.has_note(*note));
+        let saved = missing.try_for_each(|(_, note)| cluster.save_note(note));
+        let marked = if spares && asks_datastore { datastore::spare_databases(cluster) } else { Ok(()) };
+        if let Err(error) = saved.and(marked) {
+            tracing::debug!("a note of the log is not saved yet: {error}");
+        }
+    }
 }

@@ -5,8 +5,8 @@ use std::io;
 use dynomite_replication::healing::healer::{Healer, Tasks};
 use dynomite_state::Phase;
 
+use crate::datastore::own_database;
 use crate::environment::ModeEnvironment;
-use crate::switch::own_database;
 
 #[derive(Default)]
 pub struct Comparisons {

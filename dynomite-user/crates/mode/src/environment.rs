@@ -8,6 +8,15 @@ use dynomite_replication::ClusterEnvironment;
 
 use crate::node::NodeOfLog;
 
+/// A fact about a log that a node keeps with the log's files, and deletes with them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Note {
+    /// All members have had this log together.
+    ClustersLog,
+    /// The further databases have keys of another program.
+    OnlyFirstDatabase,
+}
+
 pub trait ModeEnvironment: ClusterEnvironment {
     /// Returns the settings of the log that follow from the configuration.
     fn log_settings(&self) -> Settings;
@@ -22,6 +31,9 @@ pub trait ModeEnvironment: ClusterEnvironment {
     /// Fails if the log's directory cannot be created.
     fn try_log_files(&self) -> io::Result<()>;
     fn delete_log_files(&self) -> io::Result<()>;
+    fn has_note(&self, note: Note) -> bool;
+    /// Does nothing while the log has no directory.
+    fn save_note(&self, note: Note) -> io::Result<()>;
 }
 
 /// The thread that runs one writer after the other. Calls of the workers wait while it has none.

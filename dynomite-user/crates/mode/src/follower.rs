@@ -5,56 +5,80 @@ use std::time::Duration;
 
 use dynomite_log::Settings;
 use dynomite_replication::MemberJobs;
-use dynomite_state::{Phase, Replicates};
+use dynomite_state::{Basis, Phase, Replicates};
 
 use crate::choice::Chooser;
-use crate::environment::{ModeEnvironment, WriterThread};
+use crate::environment::{ModeEnvironment, Note, WriterThread};
 use crate::node::NodeOfLog;
 use crate::plain::ToPlain;
-use crate::switch::{self, Switch};
+use crate::rejoin;
+use crate::start::{Configured, Start};
+use crate::switch::{self, Next, Switch};
 use crate::view::LogView;
 
 pub struct Follower {
     view: LogView,
+    start: Start,
     to_plain: Arc<ToPlain>,
 }
 
 impl Follower {
-    /// `fills`: plain replication would fill an empty datastore. `may_return`: the configuration lets a plain node change to
-    /// the log.
+    /// `fills`: plain replication would fill an empty datastore.
     pub fn new(
         cluster: Arc<dyn ModeEnvironment>,
         jobs: Arc<MemberJobs>,
         view: LogView,
+        start: Start,
         fills: bool,
-        may_return: bool,
     ) -> Follower {
+        let may_return = start.configured == Configured::Auto;
         let to_plain = ToPlain { settings: cluster.log_settings(), cluster, jobs, fills, may_return };
-        Follower { view, to_plain: Arc::new(to_plain) }
+        Follower { view, start, to_plain: Arc::new(to_plain) }
     }
 
     /// Returns when the node stops, or can never change its mode again.
     pub fn run(&self, writer: &mut impl WriterThread) -> Option<()> {
         let (cluster, settings) = (&*self.to_plain.cluster, &self.to_plain.settings);
-        let (chooser, mode) = (Chooser { cluster, settings }, &cluster.shared().mode);
-        if mode.phase() == Phase::Undecided {
-            let started = cluster.now();
-            match chooser.choose() {
-                true => {
-                    // The wait for other members need not be repeated.
-                    let alone_time = settings.alone_time.saturating_sub(chooser.alone_since(started));
+        let chooser = Chooser { cluster, start: self.start };
+        let mut was_empty = self.choose(writer, &chooser, false)?;
+        let mut switch = self.to_plain.may_return.then(|| Switch::new(&self.to_plain))?;
+        loop {
+            let must_choose = || {
+                writer.refuse_calls();
+                rejoin::must_choose_again(cluster, was_empty)
+            };
+            match switch.await_log(must_choose)? {
+                Next::Enter => {
+                    // A joining node knows that another rack has data, so it never begins a cluster.
+                    let alone_time =
+                        if switch::enters_with_data(cluster) { settings.alone_time } else { Duration::MAX };
                     self.run_log(writer, alone_time, &chooser)?;
                 }
-                false => mode.objection().into_iter().for_each(|_| self.to_plain.begin(None)),
+                Next::Choose => {
+                    rejoin::end_plain(&self.to_plain);
+                    was_empty = self.choose(writer, &chooser, true)?;
+                }
             }
         }
-        let mut switch = self.to_plain.may_return.then(|| Switch::new(&chooser, &self.to_plain))?;
-        loop {
-            switch.await_log(|| writer.refuse_calls())?;
-            // A joining node knows that another rack has data, so it never begins a cluster.
-            let alone_time = if switch::enters_with_data(cluster) { settings.alone_time } else { Duration::MAX };
-            self.run_log(writer, alone_time, &chooser)?;
+    }
+
+    /// Takes an undecided node to its mode, and returns when that is plain: with true if it began plain with an empty datastore.
+    fn choose(&self, writer: &mut impl WriterThread, chooser: &Chooser<'_>, rejoins: bool) -> Option<bool> {
+        let (cluster, mode) = (chooser.cluster, &chooser.cluster.shared().mode);
+        if mode.phase() != Phase::Undecided {
+            return Some(false);
         }
+        let (started, choice) = (cluster.now(), chooser.choose(rejoins));
+        if !choice.runs_writer {
+            mode.objection().into_iter().for_each(|_| self.to_plain.begin(None));
+            return Some(choice.was_empty);
+        }
+        mode.set_spares_databases(
+            self.to_plain.settings.has_default_databases && cluster.has_note(Note::OnlyFirstDatabase),
+        );
+        // The wait for other members need not be repeated.
+        let alone_time = self.to_plain.settings.alone_time.saturating_sub(chooser.alone_since(started));
+        self.run_log(writer, alone_time, chooser).map(|()| false)
     }
 
     /// Returns when the log has ended. `None`: the node stops.
@@ -62,9 +86,13 @@ impl Follower {
         let cluster = &*self.to_plain.cluster;
         let (is_switch, has_only_copy) = (switch::enters_with_data(cluster), switch::has_only_copy(cluster));
         let choose = || cluster.shared().mode.choose_log(cluster.now());
-        writer.start(Settings { alone_time, has_only_copy, ..self.to_plain.settings.clone() }, || {
+        let databases = cluster.shared().mode.served(self.to_plain.settings.databases);
+        // The members of a new log have yet to show that all of them have begun it.
+        let is_new = cluster.shared().mode.phase() == Phase::Entering;
+        let basis = if is_new { Basis::Own } else { cluster.verifier().basis().unwrap_or(Basis::Guess) };
+        writer.start(Settings { databases, alone_time, has_only_copy, ..self.to_plain.settings.clone() }, || {
             let node = NodeOfLog::new(self.view.clone(), self.to_plain.clone());
-            cluster.verifier().set_replicates(Replicates::Log);
+            cluster.verifier().announce(Replicates::Log, basis);
             if !is_switch {
                 choose();
             }

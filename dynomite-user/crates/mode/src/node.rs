@@ -133,6 +133,9 @@ impl NodeOfLog {
     }
 
     pub fn show(&mut self, status: Status) {
+        if status.has_only_first_database {
+            self.cluster.shared().mode.set_spares_databases(true);
+        }
         // The datastore has expired keys too early, and no entry says which.
         let now = self.cluster.wall_millis();
         if let step @ CLOCK_STEP_MILLIS.. = std::mem::replace(&mut self.shown_at, now).saturating_sub(now) {

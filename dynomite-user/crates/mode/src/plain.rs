@@ -9,8 +9,9 @@ use dynomite_replication::MemberJobs;
 use dynomite_replication::healing::{absence, restarts};
 use dynomite_ring::{Node, Place};
 use dynomite_state::hints::written::FUNCTIONS_HINT;
-use dynomite_state::{Missed, MissingData, Replicates, Rule, UnknownCause};
+use dynomite_state::{Basis, Missed, MissingData, Replicates, Rule, UnknownCause};
 
+use crate::datastore;
 use crate::environment::ModeEnvironment;
 
 const RETRY: Duration = Duration::from_secs(1);
@@ -29,7 +30,10 @@ impl ToPlain {
     /// Makes handshakes say that this node is plain.
     pub fn announce(&self) {
         let replicates = if self.may_return { Replicates::PlainForNow } else { Replicates::Plain };
-        self.cluster.verifier().set_replicates(replicates);
+        // A log that began by a change had all members in it, also if they have not all shown that yet.
+        let (verifier, has_entered) = (self.cluster.verifier(), self.cluster.shared().mode.generation().is_some());
+        let is_clusters = !self.may_return || has_entered || verifier.basis() == Some(Basis::Cluster);
+        verifier.announce(replicates, if is_clusters { Basis::Cluster } else { Basis::Own });
     }
 
     /// Keeps hints for the keys that a replica may lack. `None` stands for any key.
@@ -73,13 +77,28 @@ impl ToPlain {
         {
             tracing::debug!("the healer checks the datastore as after a start: {error}");
         }
+        // A node with `replication: plain` ends its log at its start, when it cannot know who will notice that.
+        let reached = 1 + cluster.topology().nodes().skip(1).filter(|(_, node)| cluster.peer(node).has_links).count();
+        if had_log
+            && (!self.may_return || 2 * reached <= cluster.topology().nodes().count())
+            && cluster.verifier().basis() == Some(Basis::Cluster)
+            && let Err(error) = datastore::note_left(cluster)
+        {
+            tracing::debug!("the datastore does not note the end of the log: {error}");
+        }
         // The libraries are replaced before a client can load newer ones.
         let is_clean = had_log && self.remove_traces().is_ok();
         mode.choose_plain();
         self.jobs.examine_datastore(self.fills);
-        // A marker that stayed would make a later start choose the log.
-        while !is_clean && !cluster.shared().node.is_leaving() && self.remove_traces().is_err() {
-            cluster.sleep(RETRY);
+        if !is_clean {
+            self.remove_traces_for_good();
+        }
+    }
+
+    /// Waits for the datastore, because a marker that stayed would make a later start choose the log.
+    pub fn remove_traces_for_good(&self) {
+        while !self.cluster.shared().node.is_leaving() && self.remove_traces().is_err() {
+            self.cluster.sleep(RETRY);
         }
     }
 
@@ -95,6 +114,7 @@ impl ToPlain {
             }
             _ => return Ok(()),
         }
+        datastore::note_served_databases(&*self.cluster)?;
         for library in bare_libraries(&ask(&[b"FUNCTION", b"LIST", b"WITHCODE"])?) {
             ask(&[b"FUNCTION", b"LOAD", b"REPLACE", &library])?;
         }

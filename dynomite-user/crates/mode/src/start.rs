@@ -2,7 +2,7 @@
 
 use dynomite_base::Moment;
 use dynomite_ring::Topology;
-use dynomite_state::{Mode, Replicates, Verifier};
+use dynomite_state::{Basis, Mode, Replicates, Verifier};
 
 /// The mode that the configuration asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +20,11 @@ pub struct Start {
     pub configured: Configured,
     pub has_seed_provider: bool,
     pub gossips: bool,
+    /// The members file was read, and has all members that gossip had named.
+    pub has_saved_members: bool,
     pub has_log_files: bool,
+    /// The files have `Note::ClustersLog`.
+    pub had_clusters_log: bool,
     /// An earlier release has run the node since the log was last open.
     pub is_log_stale: bool,
 }
@@ -30,7 +34,8 @@ impl Start {
     pub fn begin(self, mode: &Mode, verifier: &Verifier, topology: &Topology, now: Moment) {
         if self.may_have_log(topology) {
             mode.begin_to_choose(self.configured == Configured::Log, now);
-            verifier.set_replicates(Replicates::Undecided);
+            let is_clusters = self.had_clusters_log || self.is_log_stale;
+            verifier.announce(Replicates::Undecided, if is_clusters { Basis::Cluster } else { Basis::Guess });
             let objections = [
                 (self.configured == Configured::Plain, "this node has replication: plain"),
                 (self.is_log_stale, "an earlier release has run this node since it had the log"),
@@ -39,8 +44,13 @@ impl Start {
                 mode.object(|| why.to_owned(), now);
             }
         } else if self.configured == Configured::Auto {
-            verifier.set_replicates(Replicates::PlainForNow);
+            verifier.announce(Replicates::PlainForNow, Basis::Own);
         }
+    }
+
+    /// Returns true if a failure can leave members out of the node's ring, without any operator having removed them.
+    pub(crate) fn may_lack_members(self) -> bool {
+        self.has_seed_provider || self.gossips && !self.has_saved_members
     }
 
     fn may_have_log(self, topology: &Topology) -> bool {
@@ -51,7 +61,7 @@ impl Start {
             Configured::Log => true,
             Configured::Auto => {
                 // Its seeds may know further racks.
-                let may_learn = self.has_seed_provider || self.gossips && !topology.is_alone();
+                let may_learn = self.may_lack_members() || self.gossips && !topology.is_alone();
                 !topology.has_one_copy() || may_learn || self.has_log_files
             }
         }

@@ -18,13 +18,13 @@ use std::time::Duration;
 use dynomite_base::log::shown;
 use dynomite_base::{Moment, lock};
 use dynomite_log::first_marker;
-use dynomite_replication::Conversation;
 use dynomite_ring::fingerprint;
 use dynomite_ring::{Node, NodeState, PeerId, Topology};
 use dynomite_state::identity::address_of;
 use dynomite_state::{Phase, Replicates, Rule, Tolerance};
 
-use crate::choice::{Chooser, ring_objection};
+use crate::choice::ring_objection;
+use crate::datastore::{self, own_database};
 use crate::environment::ModeEnvironment;
 use crate::plain::ToPlain;
 use crate::view::LogView;
@@ -45,8 +45,15 @@ const REFUSAL_PERIOD: Duration = Duration::from_secs(10);
 /// Clients are held for at most this time until the new log has a leader. Without one the cluster leaves the log again.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The step that ends a node's time with plain replication.
+pub enum Next {
+    /// The writer must start.
+    Enter,
+    Choose,
+}
+
 pub struct Switch<'a> {
-    chooser: &'a Chooser<'a>,
+    cluster: &'a dyn ModeEnvironment,
     to_plain: &'a ToPlain,
     calm: Duration,
     began_at: Option<Moment>,
@@ -74,9 +81,9 @@ fn is_first_replica(topology: &Topology) -> bool {
 }
 
 impl<'a> Switch<'a> {
-    pub fn new(chooser: &'a Chooser<'a>, to_plain: &'a ToPlain) -> Switch<'a> {
+    pub fn new(to_plain: &'a ToPlain) -> Switch<'a> {
         Switch {
-            chooser,
+            cluster: &*to_plain.cluster,
             to_plain,
             calm: CALM_MIN,
             began_at: None,
@@ -87,23 +94,23 @@ impl<'a> Switch<'a> {
         }
     }
 
-    /// Returns when the writer must start. `None`: the node stops. `while_plain` is called in each period.
-    pub fn await_log(&mut self, mut while_plain: impl FnMut()) -> Option<()> {
-        let (cluster, mode) = (self.chooser.cluster, &self.chooser.cluster.shared().mode);
+    /// `None`: the node stops. `must_choose` is called in each period while the node is plain.
+    pub fn await_log(&mut self, mut must_choose: impl FnMut() -> bool) -> Option<Next> {
+        let (cluster, mode) = (self.cluster, &self.cluster.shared().mode);
         let has_ended_soon = self.began_at.is_some_and(|at| cluster.elapsed(at) < SOON);
         self.calm = if has_ended_soon { CALM_MAX.min(2 * self.calm) } else { CALM_MIN };
         (self.suits_since, self.refusal, self.failure) = (None, None, None);
         while !cluster.shared().node.is_draining() {
             match mode.phase() {
+                Phase::Plain if must_choose() => return Some(Next::Choose),
                 Phase::Plain => {
-                    while_plain();
                     self.offer();
                     cluster.await_entering(PERIOD);
                 }
                 Phase::Entering => match self.enter() {
                     Ok(()) => {
                         self.began_at = Some(cluster.now());
-                        return Some(());
+                        return Some(Next::Enter);
                     }
                     Err(why) => {
                         tracing::warn!("the cluster stays with plain replication for now: {why}");
@@ -120,7 +127,7 @@ impl<'a> Switch<'a> {
 
     /// Tells other nodes whether this one is ready. The first node of the cluster then tries the change.
     fn offer(&mut self) {
-        let (cluster, topology) = (self.chooser.cluster, self.chooser.cluster.topology());
+        let (cluster, topology) = (self.cluster, self.cluster.topology());
         let ready = self.examine(&topology);
         let waits = self.failure.as_ref().filter(|(_, next, _)| cluster.now() < *next).map(|(why, ..)| why.clone());
         let drives = ready.is_ok() && waits.is_none() && is_first(cluster, &topology);
@@ -134,7 +141,7 @@ impl<'a> Switch<'a> {
 
     /// Returns the fingerprint of the ring if this node is ready for the log, or why it is not.
     fn examine(&mut self, topology: &Topology) -> Result<u64, String> {
-        let (cluster, ring) = (self.chooser.cluster, fingerprint(topology, true));
+        let (cluster, ring) = (self.cluster, fingerprint(topology, true));
         if let Some(why) = self.cluster_objection(topology) {
             (self.suits_since, self.failure) = (None, None);
             self.forget_comparison();
@@ -165,7 +172,7 @@ impl<'a> Switch<'a> {
 
     /// A stale replica that leads the new log would spread its values. So one replica of each shard has the replicas repaired first.
     fn compares(&mut self, topology: &Topology) -> bool {
-        let mode = &self.chooser.cluster.shared().mode;
+        let mode = &self.cluster.shared().mode;
         is_first_replica(topology) && {
             self.comparison.get_or_insert_with(|| mode.ask_for_comparison());
             mode.awaited_comparison().is_some()
@@ -173,11 +180,11 @@ impl<'a> Switch<'a> {
     }
 
     fn forget_comparison(&mut self) {
-        self.comparison.take().into_iter().for_each(|number| self.chooser.cluster.shared().mode.end_comparison(number));
+        self.comparison.take().into_iter().for_each(|number| self.cluster.shared().mode.end_comparison(number));
     }
 
     fn cluster_objection(&mut self, topology: &Topology) -> Option<String> {
-        let (cluster, of_ring) = (self.chooser.cluster, ring_objection(topology));
+        let (cluster, of_ring) = (self.cluster, ring_objection(topology));
         let admits_joining = cluster.gets_first_replicas(topology);
         let of_member = |(_, node): (_, &Node)| {
             let (peer, address) = (cluster.peer(node), address_of(node));
@@ -197,12 +204,14 @@ impl<'a> Switch<'a> {
     }
 
     fn refusal(&mut self, is_urgent: bool) -> Option<String> {
-        let cluster = self.chooser.cluster;
+        let cluster = self.cluster;
         self.refusal.take_if(|(why, at)| {
             cluster.elapsed(*at) >= if is_urgent && why.is_none() { TRIAL_PERIOD } else { REFUSAL_PERIOD }
         });
         if self.refusal.is_none() {
-            let Ok(refusal) = self.chooser.refusal() else { return Some("the datastore does not answer".to_owned()) };
+            let Ok(refusal) = datastore::refusal(cluster) else {
+                return Some("the datastore does not answer".to_owned());
+            };
             let error = cluster.try_log_files().err();
             let of_files = error.map(|error| format!("the log's directory cannot be created: {error}"));
             self.refusal = Some((refusal.or(of_files), cluster.now()));
@@ -212,7 +221,7 @@ impl<'a> Switch<'a> {
 
     /// Waits until all members are prepared, and gives the datastore the first marker of the log.
     fn enter(&mut self) -> Result<(), String> {
-        let (cluster, shared) = (self.chooser.cluster, self.chooser.cluster.shared());
+        let (cluster, shared) = (self.cluster, self.cluster.shared());
         while shared.write_pause.until(cluster.now()).is_some() && shared.withdraws_waiters() {
             cluster.sleep(POLL);
         }
@@ -227,17 +236,23 @@ impl<'a> Switch<'a> {
         if !has_replicas {
             shared.hints.places(cluster.wall_millis()).iter().for_each(|(place, _)| shared.hints.remove_all(place));
         }
-        let write = || {
+        let write = || -> io::Result<()> {
             cluster.delete_log_files()?;
+            self.to_plain.remove_traces()?;
+            // The only rack has served all databases.
+            let spares = has_replicas && datastore::has_foreign_databases(cluster)?;
+            shared.mode.set_spares_databases(spares);
             let (mut datastore, [positions, uncompared]) = own_database(cluster)?;
-            datastore.ask(&["DEL", &positions])?;
+            if spares {
+                datastore::spare_databases(cluster)?;
+            }
             if compares {
                 datastore.ask(&["SET", &uncompared, "1"])?;
             }
             if enters_with_data(cluster) {
                 datastore.ask(&[b"HSET", positions.as_bytes(), &field, &marker])?;
             }
-            io::Result::Ok(())
+            datastore::forget_last_log(cluster)
         };
         let written = write().map_err(|error| format!("the log cannot begin: {error}"));
         self.refusal = written.clone().err().map(|why| (Some(why), cluster.now()));
@@ -254,13 +269,6 @@ pub fn enters_with_data(cluster: &dyn ModeEnvironment) -> bool {
 /// Returns true if, in addition, all other replicas join. The log then begins without them.
 pub fn has_only_copy(cluster: &dyn ModeEnvironment) -> bool {
     enters_with_data(cluster) && cluster.shared().mode.tolerance() == Tolerance::Any
-}
-
-/// Connects to the database of the log's keys, and returns their names.
-pub fn own_database(cluster: &dyn ModeEnvironment) -> io::Result<(Conversation, [String; 2])> {
-    let (mut datastore, settings) = (cluster.datastore()?, cluster.log_settings());
-    datastore.ask(&["SELECT", &settings.own_database().to_string()])?;
-    Ok((datastore, settings.own_keys()))
 }
 
 /// Returns when requests need not wait for the new writer. A new log elects its first leader only with all replicas, so the log

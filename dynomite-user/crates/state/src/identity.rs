@@ -13,12 +13,13 @@
 
 pub(crate) mod cluster_id;
 pub(crate) mod hello;
+mod modes;
 mod refusals;
 #[cfg(test)]
 mod tests;
 mod verdict;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -27,7 +28,7 @@ use dynomite_base::{Moment, lock};
 use dynomite_ring::{Node, Topology};
 
 use self::cluster_id::{ClusterId, address_mark, place_mark};
-use self::hello::{Expectation, Hello, NodePlace, NodeProfile, PlaceCheck, Replicates};
+use self::hello::{Basis, Expectation, Hello, NodePlace, NodeProfile, PlaceCheck, Replicates};
 pub use self::refusals::{LinkDirection, LinkRefusal, Voter};
 use self::refusals::{Refusals, process_of};
 use self::verdict::judge;
@@ -59,9 +60,14 @@ pub struct Verifier {
 struct VerifierState {
     profile: NodeProfile,
     replicates: Replicates,
+    basis: Option<Basis>,
     log_version: u8,
     cluster_id: ClusterId,
     refusals: Refusals,
+    /// The addresses of the nodes that were plain by their own choice in their last handshake, as caller or as callee.
+    lone: BTreeSet<String>,
+    /// A node of another rack has shown the log of the whole cluster.
+    has_met_log: bool,
     /// By address: the members with which the last handshake for requests has succeeded.
     verified: BTreeMap<String, VerifiedPeer>,
 }
@@ -69,6 +75,7 @@ struct VerifierState {
 struct VerifiedPeer {
     process: u64,
     replicates: Replicates,
+    basis: Option<Basis>,
     log_version: u8,
     own_place: NodePlace,
     expects: Expectation,
@@ -102,6 +109,7 @@ impl Handshake {
             let peer = VerifiedPeer {
                 process: process_of(&theirs),
                 replicates: theirs.replicates.clone(),
+                basis: theirs.basis,
                 log_version: theirs.log_version,
                 own_place: own.place.clone(),
                 expects: Expectation { check: PlaceCheck::Rack, ..expects.clone() },
@@ -161,7 +169,8 @@ impl Verifier {
     /// The cluster begins to change to the log, so it is unknown how each member replicates until its next handshake.
     pub fn set_all_undecided(&self) {
         let mut state = self.state();
-        state.replicates = Replicates::Undecided;
+        (state.replicates, state.basis) = (Replicates::Undecided, Some(Basis::Cluster));
+        state.lone.clear();
         state.verified.values_mut().for_each(|peer| peer.replicates = Replicates::Undecided);
     }
 
@@ -263,6 +272,7 @@ impl Verifier {
         if process_of(own) == process_of(theirs) {
             return;
         }
+        state.record_mode(own, theirs);
         let before = state.cluster_id.clone();
         state.cluster_id.merge(&theirs.cluster_id);
         state.cluster_id.add_place(&caller.place, &caller.profile.address);
@@ -293,6 +303,7 @@ impl VerifierState {
         Hello {
             profile: self.profile.clone(),
             replicates: self.replicates.clone(),
+            basis: self.basis,
             log_version: self.log_version,
             place,
             cluster_id: self.cluster_id.clone(),

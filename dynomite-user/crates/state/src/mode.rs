@@ -5,12 +5,15 @@
 //! Undecided ─┬─> Log ──> Ending ──> Plain <──> Entering ──> Log
 //!            └────────────────────> Plain
 //! ```
+//!
+//! A node that has become plain alone is `Undecided` again when it meets the log of its cluster.
 
-use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use dynomite_base::{Moment, lock};
+use dynomite_protocol::Databases;
 
 use crate::fence::Fence;
 
@@ -27,6 +30,9 @@ pub enum Phase {
 
 const PHASES: [Phase; 5] = [Phase::Plain, Phase::Undecided, Phase::Log, Phase::Ending, Phase::Entering];
 
+/// The beginning of `Mode::trouble`.
+pub const TROUBLE: &str = "the node cannot join the log of its cluster";
+
 pub struct Mode {
     fence: Arc<Fence>,
     phase: AtomicU8,
@@ -36,6 +42,8 @@ pub struct Mode {
     idle_workers: AtomicUsize,
     /// The id of the pause of writes during which the cluster may change to the log.
     switch_pause: AtomicU64,
+    /// The further databases have keys of another program, so only the first one is served.
+    spares_databases: AtomicBool,
     choice: Mutex<Choice>,
     entered: Condvar,
 }
@@ -45,6 +53,7 @@ struct Choice {
     is_log_required: bool,
     /// The first reason against the log. While the node is plain, it is the present one.
     objection: Option<String>,
+    trouble: Option<String>,
     /// While the node is plain: the fingerprint of the ring with which it is ready for the log.
     offer: Option<u64>,
     /// While the node enters the log: its generation, once all members are prepared.
@@ -83,8 +92,8 @@ pub struct Handover {
 
 impl Mode {
     pub(crate) fn new(fence: Arc<Fence>) -> Mode {
-        let (phase, logs, idle_workers, switch_pause, choice, entered) = Default::default();
-        Mode { fence, phase, logs, idle_workers, switch_pause, choice, entered }
+        let (phase, logs, idle_workers, switch_pause, spares_databases, choice, entered) = Default::default();
+        Mode { fence, phase, logs, idle_workers, switch_pause, spares_databases, choice, entered }
     }
 
     #[inline]
@@ -141,6 +150,51 @@ impl Mode {
     /// Returns why the node does not have the log, unless its own configuration is the reason.
     pub fn objection(&self) -> Option<String> {
         lock(&self.choice).objection.clone()
+    }
+
+    /// Returns why the node is unready while the rest of its cluster has the log.
+    pub fn trouble(&self) -> Option<String> {
+        lock(&self.choice).trouble.clone()
+    }
+
+    /// Returns true if the node had trouble before.
+    pub fn set_trouble(&self, why: Option<&str>) -> bool {
+        let trouble = why.map(|why| format!("{TROUBLE}: {why}"));
+        let before = std::mem::replace(&mut lock(&self.choice).trouble, trouble.clone());
+        if let Some(trouble) = trouble.filter(|trouble| before.as_ref() != Some(trouble)) {
+            tracing::error!("{trouble}");
+        }
+        before.is_some()
+    }
+
+    pub fn spares_databases(&self) -> bool {
+        self.spares_databases.load(Ordering::Relaxed)
+    }
+
+    pub fn set_spares_databases(&self, spares: bool) {
+        if !self.spares_databases.swap(spares, Ordering::Relaxed) && spares {
+            tracing::warn!(
+                "the databases 1 to 14 had keys before the log, so this node leaves them alone and serves only database 0: \
+                 set `databases: 1` if they belong to another program, or `databases: 15` to replicate them"
+            );
+        }
+    }
+
+    /// Returns those of the configured databases that the node serves.
+    pub fn served(&self, configured: Databases) -> Databases {
+        if self.spares_databases() { Databases { count: 1, ..configured } } else { configured }
+    }
+
+    /// Makes a plain node undecided. Its blocked clients leave their datastores during this pause. Returns false if it is not plain.
+    pub fn choose_again(&self, pause: u64, now: Moment) -> bool {
+        let mut choice = lock(&self.choice);
+        let is_plain = self.phase() == Phase::Plain;
+        if is_plain {
+            (choice.objection, choice.offer) = (None, None);
+            self.switch_pause.store(pause, Ordering::Release);
+            self.close_fence(Phase::Undecided, now);
+        }
+        is_plain
     }
 
     /// Call it before the workers start.

@@ -8,6 +8,10 @@ pub enum Rule {
     Comparison,
     /// The writes that the log has not delivered at its end become hints.
     Remainder,
+    /// A log that all members have had does not yield to a node that is plain by its own choice.
+    ClustersLog,
+    /// The first log leaves further databases alone if they have keys.
+    ForeignDatabases,
 }
 
 #[cfg(feature = "testing")]

@@ -197,7 +197,8 @@ impl ClusterEnvironment for Cluster {
     }
 
     fn untracked_datastore(&self) -> io::Result<Conversation> {
-        conversation::with_datastore(&self.config, &self.config.datastore.address)
+        let served = self.control.replication.mode.served(self.config.served_databases());
+        Ok(conversation::with_datastore(&self.config, &self.config.datastore.address)?.serving(served))
     }
 
     fn call(&self, node: &Node, is_near: bool) -> io::Result<Conversation> {

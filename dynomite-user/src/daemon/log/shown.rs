@@ -46,7 +46,9 @@ impl Sections for ShownLog {
                 })
             ),
             Phase::Entering => "the cluster changes to the log".to_owned(),
-            Phase::Undecided => "the node does not know yet whether the cluster has the log".to_owned(),
+            Phase::Undecided => mode
+                .trouble()
+                .unwrap_or_else(|| "the node does not know yet whether the cluster has the log".to_owned()),
             Phase::Log | Phase::Ending => {
                 let rejecting =
                     nodes.iter().find(|(_, node)| self.cluster.status(node).is_some_and(|peer| peer.rejects()));

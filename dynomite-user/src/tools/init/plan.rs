@@ -10,6 +10,7 @@ use anyhow::{Context as _, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::tokens;
+use crate::config;
 
 pub const FORMAT: u32 = 1;
 
@@ -131,6 +132,17 @@ impl Plan {
         turns.scan(known, |start, turn| Some(std::mem::replace(start, *start + turn.len())..*start))
     }
 
+    /// Gives a new cluster `replication: log` if it can have the log. Later nodes get the options of the first ones.
+    pub fn require_log(&mut self) {
+        // The option may have any of the spellings of a flag.
+        let first =
+            self.nodes.first().and_then(|node| config::check(&self.configuration(node, None, Path::new("/"))).ok());
+        let repairs_reads = first.is_some_and(|first| first.config.read_repairs_enabled);
+        if self.racks().len() > 1 && !self.has_memcached() && !repairs_reads {
+            self.options.entry("replication".to_owned()).or_insert_with(|| "log".to_owned());
+        }
+    }
+
     pub fn has_memcached(&self) -> bool {
         self.options.get("data_store").is_some_and(|kind| kind == "1")
     }
@@ -214,7 +226,6 @@ fn yaml(mut lines: Vec<(&str, String)>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config;
 
     fn planned(racks: &str) -> anyhow::Result<Plan> {
         let mut plan = Plan { name: "c".into(), tls: true, password: true, ..Plan::default() };

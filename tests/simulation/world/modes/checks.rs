@@ -2,7 +2,7 @@
 //!
 //! - The cluster leaves the log only after an operator's order, or if a fault has disturbed the change to it.
 //! - All nodes reach the mode that their configurations ask for within `SETTLE_MAX`.
-//! - A request fails, or finds fewer increments than were acknowledged, only near a fault or a restart.
+//! - A request fails, or at a quorum level finds fewer increments than were acknowledged, only near a fault or a restart.
 //! - After each episode the replicas are equal, and have each acknowledged write once. `may_lose` has the exceptions.
 
 use std::time::Duration;
@@ -13,7 +13,9 @@ use dynomite_ring::{ConsistencyLevel, NodeState};
 use dynomite_state::Phase;
 use dynomite_tests::resp::Value;
 
+use super::OTHER_KEY;
 use super::clients::Key;
+use super::processes::Setup;
 use crate::faults::Fault;
 use crate::world::World;
 
@@ -42,7 +44,8 @@ impl World {
         modes.counts.entered += u64::from(before == Some(Phase::Entering) && phase == Phase::Log);
         modes.counts.left += u64::from(phase == Phase::Ending);
         modes.has_plain_keys &= phase != Phase::Entering;
-        if modes.must_keep_log && matches!(phase, Phase::Ending | Phase::Plain) {
+        if modes.must_keep_log && modes.hosts[number].trouble.is_none() && matches!(phase, Phase::Ending | Phase::Plain)
+        {
             return Err(format!("the log is left without an order, by node {number}: {why}"));
         }
         let is_calm = modes.faults.is_empty() && !modes.hosts.iter().any(|host| host.is_stopping);
@@ -53,13 +56,16 @@ impl World {
     }
 
     pub(super) fn check_reply(&mut self, at: usize, reply: &Value) -> Result<(), String> {
-        let now = self.now;
+        // At `dc_one` the next request may reach a replica that is behind.
+        let (now, is_quorum) = (self.now, self.levels.write != ConsistencyLevel::DcOne);
         let is_whole = self.members.iter().all(|member| member.node.is_some());
         let modes = self.modes();
         let (key, is_calm) = (&modes.keys[at], is_whole && modes.disturbed_at + AFTERMATH < now);
         match reply.integer() {
             None if is_calm => Err(format!("a request for {} fails without a fault: {}", key.name, reply.text())),
-            Some(value) if key.deleted.is_none() && (value > key.sent || is_calm && value < key.acknowledged) => {
+            Some(value)
+                if key.deleted.is_none() && (value > key.sent || is_calm && is_quorum && value < key.acknowledged) =>
+            {
                 Err(format!("increment number {} of {} returns {value}", key.sent, key.name))
             }
             _ => Ok(()),
@@ -135,7 +141,7 @@ impl World {
         let modes = self.modes();
         (modes.unchecked, modes.is_loading) = (keys.end, true);
         modes.faults.clear();
-        Ok(())
+        self.check_other_program()
     }
 
     /// Returns true if a plain node may have died before it had saved the hints for its last writes.
@@ -166,6 +172,7 @@ impl World {
         match () {
             () if most > *sent => failure("a write is doubled"),
             () if is_right && least == most => Ok(None),
+            () if self.may_be_undelivered(key) && held.iter().any(|(_, value)| key.allows(*value)) => Ok(None),
             // The comparison of a plain cluster leaves a key alone in which no majority agrees.
             () if least < most && (phase == Phase::Log || !self.has_met_crash(key)) => failure("replicas differ"),
             () if is_right && key.has_open_write() || self.may_lose(key) => Ok(Some((least, most))),
@@ -185,6 +192,13 @@ impl World {
         self.has_met(key, |fault| matches!(fault, Fault::Crash { .. }))
     }
 
+    /// Returns true if a fault may have kept a write in the log of a node that runs an earlier release now. The other replicas
+    /// lack it until the next upgrade (docs/upgrades.md), and the last check of the run looks at the key again.
+    fn may_be_undelivered(&self, key: &Key) -> bool {
+        let mut hosts = self.modes.iter().flat_map(|modes| &modes.hosts);
+        hosts.any(|host| host.setup == Setup::EarlierRelease) && !key.is_plain && self.has_met(key, |_| true)
+    }
+
     /// Returns true in the cases of docs/plain.md and docs/log.md.
     fn may_lose(&self, key: &Key) -> bool {
         // A node dies while a write has reached only a minority, or a plain deletion not all replicas.
@@ -193,5 +207,17 @@ impl World {
         // Every plain replica may have missed a write of the key, and repair keeps the value of one.
         let is_missed_by_all = key.is_plain && key.has_open_write() && self.has_met(key, |_| true);
         key.is_of_lone_node || is_of_few && self.has_met_crash(key) || is_missed_by_all
+    }
+
+    fn check_other_program(&mut self) -> Result<(), String> {
+        for number in 0..self.members.len() {
+            let now = self.now;
+            let reply = self.members[number].store.within(1, |store| store.ask(&[b"GET", OTHER_KEY], now));
+            let held = Value::parse(&reply).map(|(value, _)| value.text()).unwrap_or_default();
+            if self.modes().hosts[number].has_other_program && held != number.to_string() {
+                return Err(format!("another program's key is changed: node {number} has {held:?}"));
+            }
+        }
+        Ok(())
     }
 }

@@ -4,10 +4,12 @@
 use std::time::Duration;
 
 use dynomite_base::Moment;
+use dynomite_ring::PeerId;
 use dynomite_state::Phase;
 use dynomite_tests::resp::{Value, words};
 
 use crate::network::{ConnId, Holder, Notice, Port};
+use crate::node::Node;
 use crate::world::{PATIENCE, World, place};
 
 /// A client writes so many keys in turn.
@@ -23,7 +25,8 @@ pub struct Key {
     pub deleted: Option<bool>,
     /// The node of its client, and the times of its first request and its last request or reply.
     pub written: Option<(usize, Moment, Moment)>,
-    /// The node has had a log that the cluster's keys were no part of, or was plain while the cluster had the log.
+    /// The node has had a log that the cluster's keys were no part of, or was plain while the cluster had the log. Or an
+    /// emptied replica has taken the write while others were away.
     pub is_of_lone_node: bool,
     /// The node had no log at one of the replies.
     pub is_plain: bool,
@@ -139,6 +142,11 @@ impl World {
             modes.hosts[client.node].seen.is_some_and(|(phase, _)| matches!(phase, Phase::Log | Phase::Ending));
         key.is_plain |= !has_log;
         key.is_of_lone_node |= if has_log { modes.has_plain_keys } else { modes.must_keep_log && !reply.is_error() };
+        // Repair replaces the keys of an emptied datastore, also those that it has got while other replicas were away.
+        let is_emptied_owner = |(.., owner): (_, _, PeerId)| modes.emptied == Some(owner.0 as usize);
+        key.is_of_lone_node |= modes.has_plain_keys
+            && self.members.iter().any(|member| !member.node.as_ref().is_some_and(Node::is_connected))
+            && self.topology.owners(self.settings.partitioner.hash.token(key.name.as_bytes())).any(is_emptied_owner);
         if reply.is_error() || key.deleted.is_some() || key.sent == INCREMENTS && !self.random.one_in(3) {
             client.open.retain(|open| *open != at);
         }

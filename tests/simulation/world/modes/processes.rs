@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dynomite_base::lock;
 use dynomite_log::Version;
-use dynomite_mode::{Configured, Follower, LogView, Start};
+use dynomite_mode::{Configured, Follower, LogView, Note, Start};
 use dynomite_protocol::Database;
 use dynomite_replication::healing::absence::others_serve;
 use dynomite_replication::healing::missed::pass_on;
@@ -34,11 +34,12 @@ pub enum Setup {
 impl World {
     /// Gives a new process its writer's thread and its first phase.
     pub(in crate::world) fn prepare_mode(&mut self, number: usize, node: &mut Node) -> Option<LogAccess> {
-        let (host, control, topology) = (&self.modes.as_ref()?.hosts[number], &node.control, node.ring.topology());
+        let (host, control, topology) = (&mut self.modes.as_mut()?.hosts[number], &node.control, node.ring.topology());
         let profile = NodeProfile {
             address: address_of(topology.own()),
             started: self.now.0,
             log_version_max: Version::NEWEST.number(),
+            has_seed_provider: host.trouble.is_some(),
             ..NodeProfile::default()
         };
         control.members.verifier.configure(profile, ClusterId::default());
@@ -54,11 +55,14 @@ impl World {
                 Setup::Plain => Configured::Plain,
                 Setup::EarlierRelease => Configured::Never,
             },
-            has_seed_provider: false,
+            has_seed_provider: host.trouble.is_some(),
             gossips: false,
+            has_saved_members: false,
             has_log_files: disk.has_files(),
+            had_clusters_log: disk.notes.contains(&Note::ClustersLog),
             is_log_stale: disk.is_stale,
         };
+        host.start = Some(start);
         start.begin(&control.replication.mode, &control.members.verifier, &topology, self.now);
         Some(LogAccess { inbox: node.add_writer(host.disk.clone()), disk: host.disk.clone() })
     }
@@ -69,8 +73,8 @@ impl World {
         let (host, site) = (&mut modes.hosts[number], healer.site.clone());
         (host.view, host.is_stopping, modes.disturbed_at) = (LogView::default(), false, self.now);
         let (setup, jobs) = (host.setup, MemberJobs::new(site.clone()));
-        if setup == Setup::Auto || site.shared().mode.is_changing() {
-            let follower = Follower::new(site.clone(), jobs, host.view.clone(), false, setup == Setup::Auto);
+        if let Some(start) = host.start.filter(|_| setup == Setup::Auto || site.shared().mode.is_changing()) {
+            let follower = Follower::new(site.clone(), jobs, host.view.clone(), start, false);
             let mut writers = Writers { site, ended: Reply::default() };
             healer.site.exchange.spawn(Box::new(move || _ = follower.run(&mut writers)));
         } else {

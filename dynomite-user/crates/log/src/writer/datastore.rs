@@ -2,6 +2,7 @@
 //! order. Before a replica uses the connection, the writer reads the markers of all shards.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use dynomite_protocol::resp::encode;
 use dynomite_ring::TokenSet;
@@ -9,7 +10,7 @@ use dynomite_ring::TokenSet;
 use super::Writer;
 use crate::batch::Frames;
 use crate::effect::Value;
-use crate::marker::tokens_of_field;
+use crate::marker::{ONLY_FIRST_DATABASE, tokens_of_field};
 use crate::record::Recovered;
 use crate::replica::Replica;
 use crate::shard::Shard;
@@ -117,6 +118,11 @@ impl Writer {
         }
         let [_, fields, _] = replies[replies.len().min(first)..] else { return None };
         let texts = Value::of(fields).texts();
+        if self.cx.settings.has_default_databases && texts.contains(&ONLY_FIRST_DATABASE.as_bytes()) {
+            let mut settings = self.cx.settings.clone();
+            Arc::make_mut(&mut settings).databases.count = 1;
+            self.set_all(|view| view.settings = settings.clone());
+        }
         let pairs = texts.as_chunks::<2>().0.iter();
         let mut markers: Vec<(TokenSet, bool)> =
             pairs.filter_map(|[field, marker]| Some((tokens_of_field(field)?, !marker.is_empty()))).collect();

@@ -156,7 +156,7 @@ impl HealingSession<'_> {
         meanwhile: UrgentTasks<'_>,
     ) -> Result<bool, String> {
         let (served, has_log) = (self.own.databases(), self.environment.shared().mode.has_log());
-        let used = if has_log { self.node(from)?.used_of(served) } else { Ok([Database::FIRST].into()) };
+        let used = if has_log { self.node(from)?.readable_of(served) } else { Ok([Database::FIRST].into()) };
         for database in used.map_err(|error| named(from, &error))? {
             if !self.compare_scanned((from, database), pass, found, meanwhile)? {
                 return Ok(false);

@@ -16,6 +16,8 @@ use super::cluster_id::{ClusterId, marks_of_text, marks_text};
 pub struct Hello {
     pub profile: NodeProfile,
     pub replicates: Replicates,
+    /// `None`: its release does not say.
+    pub basis: Option<Basis>,
     /// The version of the log that the node uses, or with which it would begin one.
     pub log_version: u8,
     pub place: NodePlace,
@@ -37,6 +39,19 @@ pub enum Replicates {
     Undecided,
     Log,
 }
+
+/// How much a node knows of its cluster when it says how it replicates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Basis {
+    /// It has not examined its datastore.
+    Guess,
+    /// It has chosen by its own ring and datastore.
+    Own,
+    /// All members have had this mode together, or an order has asked for it.
+    Cluster,
+}
+
+const BASES: [(&str, Basis); 3] = [("guess", Basis::Guess), ("own", Basis::Own), ("cluster", Basis::Cluster)];
 
 /// The part of a `Hello` that does not change while a process runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -102,7 +117,7 @@ impl Hello {
     }
 
     pub fn payload(&self) -> String {
-        let Hello { profile, replicates, log_version, place, cluster_id, members, expects } = self;
+        let Hello { profile, replicates, basis, log_version, place, cluster_id, members, expects } = self;
         let log = format!("{LOG_TEXT}{log_version}");
         let expects = expects.as_ref().map(|Expectation { address, place, check }| {
             json!({ "address": address, "place": place.json(), "check": CHECKS[*check as usize].0 })
@@ -121,6 +136,7 @@ impl Hello {
             "required_log": profile.is_log_required.then_some(log),
             "log_version_max": profile.log_version_max,
             "replicates": replicates,
+            "basis": basis.map(|basis| BASES[basis as usize].0),
             "address": profile.address,
             "started": profile.started,
             "gossips": profile.gossips,
@@ -167,6 +183,7 @@ impl Hello {
                 Some("") => Replicates::Undecided,
                 Some(_) => Replicates::Log,
             },
+            basis: BASES.iter().find(|(name, _)| value["basis"] == *name).map(|(_, basis)| *basis),
             place: NodePlace::parse(&value["place"])?,
             cluster_id: ClusterId::parse(value["cluster_id"].as_str()?)?,
             members: marks_of_text(value["members"].as_str()?)?,

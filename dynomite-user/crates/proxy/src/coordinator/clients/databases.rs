@@ -13,6 +13,7 @@ use crate::coordinator::plan::route::Origin;
 use crate::coordinator::{Admission, ClientId, Coordinator, Effects};
 
 const NOT_PERMITTED: &str = "NOPERM No permissions to access database";
+const SPARED: &str = ", because the others had keys before the log and `databases` is not set";
 const NEEDS_LOG: &str =
     "ERR Dynomite: plain replication serves only database 0; `dynomite admin status` says why the log is not used";
 
@@ -26,6 +27,9 @@ impl Coordinator {
 
     /// Returns the number of served databases. `None`: the datastore may have fewer than the configuration says.
     fn known_databases(&self) -> Option<u8> {
+        if self.control.replication.mode.spares_databases() {
+            return Some(1);
+        }
         // The log does not run on a datastore that lacks one.
         if self.has_log() { Some(self.settings.databases.count) } else { self.control.datastore.databases() }
     }
@@ -36,7 +40,8 @@ impl Coordinator {
         let Some(database) = Database::new(number).filter(|database| database.number() < count) else {
             let served =
                 if count == 1 { "only database 0".to_owned() } else { format!("the databases 0 to {}", count - 1) };
-            return Err(format!("ERR DB index is out of range: this node serves {served}"));
+            let why = if self.control.replication.mode.spares_databases() { SPARED } else { "" };
+            return Err(format!("ERR DB index is out of range: this node serves {served}{why}"));
         };
         let state = self.clients.get(client.0 as usize).and_then(Option::as_ref);
         match state.is_some_and(|state| state.session.user().may_select(database)) {

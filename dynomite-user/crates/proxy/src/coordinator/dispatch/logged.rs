@@ -435,6 +435,10 @@ impl Coordinator {
     #[cold]
     pub(crate) fn on_plain_write(&self, now: Moment) -> bool {
         let mode = &self.control.replication.mode;
+        // A node that is plain alone must not end the log. If the whole cluster leaves it, the next handshakes show that.
+        if matches!(mode.phase(), Phase::Log | Phase::Undecided) && self.control.members.verifier.outranks_lone_node() {
+            return true;
+        }
         mode.object(|| "another node has sent a plain write".to_owned(), now);
         mode.is_log_required()
     }

@@ -1,0 +1,129 @@
+//! The questions that a node asks its datastore before it has the log, and the notes that it keeps in the log's database.
+
+use std::io;
+
+use dynomite_log::{ONLY_FIRST_DATABASE, Settings};
+use dynomite_replication::Conversation;
+use dynomite_replication::healing::required_commands::is_denial;
+use dynomite_state::Rule;
+
+use crate::environment::ModeEnvironment;
+
+pub const HAD_KEYS: &str = "the datastore had keys before the log";
+/// The commands that the log needs, apart from those of clients.
+const NEEDED: [&str; 7] =
+    ["PEXPIRETIME k", "DUMP k", "RESTORE k 0 v", "SCAN 0", "EVAL s 0", "SCRIPT LOAD s", "FUNCTION DUMP"];
+
+#[derive(PartialEq, Eq)]
+pub enum Content {
+    /// The datastore has the position of a log.
+    Logged,
+    Empty,
+    /// The datastore has keys, and no position.
+    Keys,
+    /// The node has left a log by an order or among few members, so the others may still have that log.
+    Left,
+    /// The datastore is empty, and refuses a command that the log needs.
+    Unsuited(String),
+}
+
+pub fn content(cluster: &dyn ModeEnvironment) -> io::Result<Content> {
+    let (mut datastore, settings) = (cluster.datastore()?, cluster.log_settings());
+    let keys = ask(&mut datastore, "DBSIZE")?;
+    let has_other_keys = datastore.used_databases().is_ok_and(|used| used.len() > 1);
+    let is_selected = !ask(&mut datastore, &format!("SELECT {}", settings.own_database()))?.starts_with(b"-");
+    let marker = ask(&mut datastore, &format!("EXISTS {}", settings.own_keys()[0]))?;
+    let has_left = ask(&mut datastore, &format!("EXISTS {}", left_key(&settings)))? == b":1\r\n";
+    Ok(match () {
+        () if is_selected && has_left => Content::Left,
+        () if is_selected && marker == b":1\r\n" && !is_denial(&keys) => Content::Logged,
+        () if has_other_keys || matches!(keys[..], [b':', b'1'..=b'9', ..]) => Content::Keys,
+        () => refusal(cluster)?.map_or(Content::Empty, Content::Unsuited),
+    })
+}
+
+/// Returns which of the commands that the log needs the datastore refuses.
+pub fn refusal(cluster: &dyn ModeEnvironment) -> io::Result<Option<String>> {
+    let (mut datastore, select) = (cluster.datastore()?, format!("SELECT {}", cluster.log_settings().own_database()));
+    let refusal = |name: &str| Ok(Some(format!("the datastore refuses {name}")));
+    match ask(&mut datastore, "DBSIZE")? {
+        keys if is_denial(&keys) => return refusal("DBSIZE"),
+        keys if !keys.starts_with(b":") => return Err(io::Error::other("the datastore is loading, or busy")),
+        _ => {}
+    }
+    for line in [&select[..], "MULTI"] {
+        if ask(&mut datastore, line)? != b"+OK\r\n" {
+            return refusal(line);
+        }
+    }
+    // The datastore checks each command when it queues it. The connection ends without EXEC.
+    for line in NEEDED {
+        if is_denial(&ask(&mut datastore, line)?) {
+            return refusal(line.split(' ').next().unwrap_or(line));
+        }
+    }
+    Ok(None)
+}
+
+fn ask(datastore: &mut Conversation, line: &str) -> io::Result<Vec<u8>> {
+    datastore.send(&line.split(' ').collect::<Vec<_>>()).and_then(|()| datastore.receive_frame())
+}
+
+/// Connects to the database of the log's keys, and returns their names.
+pub fn own_database(cluster: &dyn ModeEnvironment) -> io::Result<(Conversation, [String; 2])> {
+    let settings = cluster.log_settings();
+    let mut datastore = cluster.datastore()?.serving(settings.databases);
+    datastore.ask(&["SELECT", &settings.own_database().to_string()])?;
+    Ok((datastore, settings.own_keys()))
+}
+
+/// Returns the key that exists between two logs if the first one has left keys in other databases than the first.
+fn served_key(settings: &Settings) -> String {
+    format!("{}:served", settings.own_keys()[0])
+}
+
+fn left_key(settings: &Settings) -> String {
+    format!("{}:left", settings.own_keys()[0])
+}
+
+/// Makes later starts find `Content::Left`.
+pub fn note_left(cluster: &dyn ModeEnvironment) -> io::Result<()> {
+    own_database(cluster)?.0.ask(&["SET", &left_key(&cluster.log_settings()), "1"]).map(drop)
+}
+
+/// Deletes the notes that are kept between two logs.
+pub fn forget_last_log(cluster: &dyn ModeEnvironment) -> io::Result<()> {
+    let settings = cluster.log_settings();
+    own_database(cluster)?.0.ask(&["DEL", &served_key(&settings), &left_key(&settings)]).map(drop)
+}
+
+/// Returns true if further databases have keys, and the configuration does not say whose they are. A datastore may deny INFO.
+fn has_further_keys(datastore: &mut Conversation, settings: &Settings) -> bool {
+    settings.has_default_databases && datastore.used_databases().is_ok_and(|used| used.len() > 1)
+}
+
+/// Notes that the keys of further databases are the cluster's, unless the log has left them alone. Call it before the marker is
+/// deleted.
+pub fn note_served_databases(cluster: &dyn ModeEnvironment) -> io::Result<()> {
+    let ((mut datastore, [positions, _]), settings) = (own_database(cluster)?, cluster.log_settings());
+    if has_further_keys(&mut datastore, &settings)
+        && datastore.ask(&["HEXISTS", &positions, ONLY_FIRST_DATABASE])? == "0"
+    {
+        datastore.ask(&["SET", &served_key(&settings), "1"])?;
+    }
+    Ok(())
+}
+
+/// Returns true if further databases have keys that no log has written. Plain replication with several racks serves only the first
+/// database, so these keys belong to another program.
+pub fn has_foreign_databases(cluster: &dyn ModeEnvironment) -> io::Result<bool> {
+    let ((mut datastore, _), settings) = (own_database(cluster)?, cluster.log_settings());
+    let has_keys = has_further_keys(&mut datastore, &settings) && Rule::ForeignDatabases.holds();
+    Ok(has_keys && datastore.ask(&["EXISTS", &served_key(&settings)])? == "0")
+}
+
+/// Makes the writers of this datastore serve only the first database.
+pub fn spare_databases(cluster: &dyn ModeEnvironment) -> io::Result<()> {
+    let (mut datastore, [positions, _]) = own_database(cluster)?;
+    datastore.ask(&["HSET", &positions, ONLY_FIRST_DATABASE, "1"]).map(drop)
+}

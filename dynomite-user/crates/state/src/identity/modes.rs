@@ -1,0 +1,53 @@
+//! The basis of this node's mode, and what handshakes have shown of the modes of other nodes. `dynomite_mode` has the rules.
+
+use dynomite_ring::NODES_MAX;
+
+use super::hello::{Basis, Hello, Replicates};
+use super::{Verifier, VerifierState};
+
+impl Verifier {
+    pub fn announce(&self, replicates: Replicates, basis: Basis) {
+        let mut state = self.state();
+        (state.replicates, state.basis) = (replicates, Some(basis));
+    }
+
+    pub fn basis(&self) -> Option<Basis> {
+        self.state().basis
+    }
+
+    /// Returns true if the node still replicates in this way, and had a weaker basis.
+    pub fn raise_basis(&self, replicates: Replicates, basis: Basis) -> bool {
+        let mut state = self.state();
+        let is_raised = state.replicates == replicates && state.basis < Some(basis);
+        state.basis = if is_raised { Some(basis) } else { state.basis };
+        is_raised
+    }
+
+    /// Like `replicates_at`, with the basis of the same handshake.
+    pub fn mode_at(&self, address: &str) -> Option<(Replicates, Option<Basis>)> {
+        self.state().verified.get(address).map(|peer| (peer.replicates.clone(), peer.basis))
+    }
+
+    /// Returns true if a node of another rack has shown the log of the whole cluster since the last call.
+    pub fn take_met_log(&self) -> bool {
+        std::mem::take(&mut self.state().has_met_log)
+    }
+
+    /// Returns true if this node's mode is the cluster's, and another node is plain by its own choice.
+    pub fn outranks_lone_node(&self) -> bool {
+        let state = self.state();
+        state.basis == Some(Basis::Cluster) && !state.lone.is_empty()
+    }
+}
+
+impl VerifierState {
+    pub(super) fn record_mode(&mut self, own: &Hello, theirs: &Hello) {
+        let (mode, address) = ((&theirs.replicates, theirs.basis), &theirs.profile.address);
+        self.has_met_log |= mode == (&Replicates::Log, Some(Basis::Cluster)) && !theirs.place.is_in_rack_of(&own.place);
+        if mode != (&Replicates::PlainForNow, Some(Basis::Own)) {
+            self.lone.remove(address);
+        } else if self.lone.len() < NODES_MAX {
+            self.lone.insert(address.clone());
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! One node's trouble makes only that node unready, and the first log leaves the databases of other programs alone.
+
+use dynomite_tests::site::command;
+use dynomite_tests::{Client, Cluster, Datastore, Node, Shape, Value, until};
+
+use super::log_choice::{add, gossiping, restart_as_auto, restart_as_plain, start, state};
+
+/// Waits until `admin check` at the first member names this trouble of the last one. The other members must have kept the log.
+#[track_caller]
+fn until_unready(cluster: &Cluster, why: &str) {
+    let (last, others) = cluster.members.split_last().unwrap();
+    let finding = format!("PROBLEM  {}: the node cannot join the log of its cluster: {why}", last.node.peer_address());
+    let file = others[0].node.write_configuration();
+    until(&finding, || {
+        String::from_utf8_lossy(&command(&file, "admin check").output().unwrap().stdout).contains(&finding)
+    });
+    assert!(last.node.http("GET", "/readyz", "").1.contains(why));
+    assert_eq!(cluster.client(0).ask("SET during 1"), Value::ok());
+    others.iter().for_each(|other| assert!(!other.node.log().contains("plain replication"), "{}", other.node.log()));
+}
+
+/// Starts a cluster whose nodes know that all of them have the log.
+fn start_with_files(shape: Shape) -> Option<(Cluster, tempfile::TempDir)> {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = start(shape.line(&format!("hints_directory: {}", directory.path().display())))?;
+    let notes =
+        || directory.path().read_dir().unwrap().filter(|log| log.as_ref().unwrap().path().join("all-members").exists());
+    until("all members have met", || notes().count() == cluster.members.len());
+    Some((cluster, directory))
+}
+
+#[test]
+fn a_node_whose_seed_provider_fails_is_unready_until_it_has_its_ring() {
+    let Some((mut cluster, directory)) = start_with_files(Shape::log(1, 3, 1)) else { return };
+    let (path, seeds): (_, String) =
+        (directory.path().join("seeds"), cluster.members.iter().map(|member| member.place.seed() + "\n").collect());
+    let node = &mut cluster.members[2].node;
+    assert_eq!(node.stop(), Some(0));
+    node.settings.lines.retain(|line| line != "dyn_seeds:" && !line.starts_with("- "));
+    node.settings
+        .lines
+        .extend(["dyn_seed_provider: file_provider".into(), format!("dyn_seed_file: {}", path.display())]);
+    node.launch();
+    until_unready(&cluster, "its ring has one rack");
+    assert!(state(&cluster.members[2].node).contains("its ring has one rack"));
+    std::fs::write(&path, seeds).unwrap();
+    cluster.until_led();
+    cluster.until_equal();
+    assert_eq!(cluster.datastores()[2].ask("GET during").text(), "1");
+}
+
+#[test]
+fn a_datastore_with_other_keys_makes_only_its_node_unready() {
+    let Some((mut cluster, _directory)) = start_with_files(gossiping(2, 1)) else { return };
+    let datastore = Datastore::redis().unwrap();
+    datastore.client().ask("SET foreign 1");
+    add(&mut cluster, (2, u32::MAX), datastore);
+    until_unready(&cluster, "its datastore has other keys");
+    assert_eq!(cluster.datastores()[2].ask("KEYS *"), Value::Array(vec![Value::bulk("foreign")]));
+    assert!(cluster.members[2].node.http("POST", "/v1/rebuild", "").0 < 300);
+    cluster.until_equal();
+    assert_eq!(cluster.datastores()[2].ask("KEYS *"), Value::Array(vec![Value::bulk("during")]));
+}
+
+fn in_second_database(mut client: Client, line: &str) -> String {
+    let selected = client.ask("SELECT 1");
+    if selected.is_error() { selected.text() } else { client.ask(line).text() }
+}
+
+#[test]
+fn the_first_log_leaves_databases_with_keys_alone_until_the_option_is_set() {
+    let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 1)) else { return };
+    for (number, datastore) in cluster.datastores().into_iter().enumerate() {
+        in_second_database(datastore, &format!("SET other {number}"));
+    }
+    cluster.members.iter_mut().for_each(|member| restart_as_auto(&mut member.node));
+    cluster.until_led();
+    let is_spared = |node: &Node| in_second_database(node.client(), "GET other").contains("`databases` is not set");
+    assert!(cluster.members.iter().all(|one| is_spared(&one.node) && one.node.log().contains("leaves them alone")));
+    // Without files the next process rebuilds its datastore.
+    cluster.members[1].node.kill();
+    assert_eq!(cluster.client(0).ask("SET k v"), Value::ok());
+    cluster.members[1].node.restart();
+    cluster.until_led();
+    until("the rebuild has ended", || cluster.datastores()[1].ask("GET k").text() == "v");
+    until("the node spares them again", || is_spared(&cluster.members[1].node));
+    let held: Vec<String> = cluster.datastores().into_iter().map(|one| in_second_database(one, "GET other")).collect();
+    assert_eq!(held, ["0", "1"]);
+    let node = &mut cluster.members[0].node;
+    node.settings.lines.push("databases: 15".into());
+    assert_eq!(node.stop(), Some(0));
+    node.restart();
+    until("the option counts", || in_second_database(node.client(), "GET other") == "0");
+}
+
+#[test]
+fn the_next_log_serves_the_databases_that_an_earlier_one_has_written() {
+    let Some(mut cluster) = start(Shape::log(1, 2, 1)) else { return };
+    assert_eq!(in_second_database(cluster.client(0), "INCR n"), "1");
+    until("both have the key", || cluster.datastores().into_iter().all(|one| in_second_database(one, "GET n") == "1"));
+    assert_eq!(cluster.members[1].node.stop(), Some(0));
+    restart_as_plain(&mut cluster.members[1].node);
+    until("the log has ended", || state(&cluster.members[0].node).starts_with("off"));
+    restart_as_auto(&mut cluster.members[1].node);
+    cluster.until_led();
+    assert_eq!(in_second_database(cluster.client(1), "INCR n"), "2");
+}
