@@ -64,6 +64,17 @@ pub const KNOWN: &[Known] = &[
         applies: |evidence| evidence.key_precedes(Fault::FlushKeys),
         example: Some((&[Feature::Flushes], &[Fault::FlushKeys], 0)),
     },
+    Known {
+        name: "flushed markers divide the cluster",
+        description: "All datastores lose their markers. Each datacenter chooses a source of its own, and one never recovers.",
+        kinds: &[Kind::Stuck],
+        applies: |evidence| {
+            let Run { injected, world, .. } = evidence.run;
+            injected.iter().any(|one| one.fault == Fault::FlushMarker)
+                && world.nodes.iter().any(|node| node.place.datacenter > 0)
+        },
+        example: Some((&[Feature::Flushes], &[Fault::FlushMarker], 0)),
+    },
     cost(
         "entries are sent again",
         "Entries are sent again while they are still on a link.",

@@ -9,7 +9,7 @@
 //! | `known` | the faults of the log that seeds are known to show |
 //!
 //! Each rule in `PLANTED` is left out once, and a seed that passes with the rule must then fail. The rules that it lacks have scripted
-//! tests in `shards`, `void` and `witnesses`.
+//! tests, which leave out a rule by `WITHOUT`.
 
 mod clients;
 #[cfg(test)]
@@ -26,6 +26,8 @@ mod features;
 #[cfg(test)]
 mod histories;
 mod host;
+#[cfg(test)]
+mod incarnations;
 mod known;
 #[cfg(test)]
 mod lives;
@@ -68,7 +70,7 @@ use dynomite_log::rules::{Rule, WITHOUT};
 
 use faults::Fault::{
     self, Amnesia, Cut, CutDatacenter, DatastoreRollback, Exchange, Isolate, Join, LostConnection, Move, OneWay,
-    PowerFailure, Reconnect, Skew, Suspend,
+    Reconnect, Skew, Suspend,
 };
 use features::{Feature, Features};
 use known::{KNOWN, Known};
@@ -78,24 +80,21 @@ use verdict::{Counts, Kind, Verdict};
 /// Each rule with a part of the message that its absence must cause, the faults that show it soonest, and the seed at
 /// which the search begins.
 const PLANTED: &[(Rule, &str, &[Fault], u64)] = &[
-    (Rule::Marker, "differs", &[DatastoreRollback], 3),
+    (Rule::Marker, "differs", &[DatastoreRollback], 7),
     (Rule::Causal, "exists twice", &[OneWay, Cut], 245),
-    (Rule::Clock, "differs", &[Skew], 81),
-    (Rule::Skip, "differs", &[CutDatacenter], 55),
+    (Rule::Clock, "differs", &[Skew], 90),
+    (Rule::Skip, "differs", &[CutDatacenter], 64),
     (Rule::Redo, "differs", &[CutDatacenter], 49),
-    (Rule::Doubt, "differs", &[CutDatacenter], 11),
-    (Rule::Probe, "differs", &[CutDatacenter], 150),
+    (Rule::Doubt, "differs", &[CutDatacenter], 13),
+    (Rule::Probe, "differs", &[CutDatacenter], 239),
     (Rule::ImageReplay, "is lost", &[CutDatacenter], 22),
     (Rule::ImageOrder, "differs", &[Isolate], 22),
-    (Rule::LostReply, "the sum of Count", &[LostConnection], 85),
-    (Rule::Stability, "is lost", &[Isolate], 5),
-    (Rule::Incarnation, "is lost", &[PowerFailure], 35),
-    (Rule::Majority, "the sum of Count", &[Isolate], 60),
+    (Rule::LostReply, "the sum of Count", &[LostConnection], 87),
+    (Rule::Stability, "has diverged", &[Isolate], WIDE + 8),
+    (Rule::Majority, "the sum of Count", &[Isolate], 76),
     (Rule::ReadRound, "an old value", &[Suspend], 586),
-    (Rule::Fence, "the sum of Count", &[Suspend], 209),
-    (Rule::Position, "given twice", &[Exchange; 12], 2476),
-    (Rule::Void, "the sum of Count", &[Isolate], 75),
-    (Rule::Admission, "the sum of Count", &[Isolate, Amnesia], 65),
+    (Rule::Void, "the sum of Count", &[Isolate], 103),
+    (Rule::Admission, "the sum of Count", &[Isolate, Amnesia], 148),
     (Rule::Watch, "both committed", &[Reconnect], 1),
     (Rule::Inherited, "does not own", &[Join, Move], FIRST_WITH_CHANGES),
 ];
@@ -103,13 +102,15 @@ const PLANTED: &[(Rule, &str, &[Fault], u64)] = &[
 /// The same for wide seeds without any feature, in which the model must reject a final value by itself.
 const PLANTED_VALUES: &[(Rule, &[Fault], u64)] = &[
     (Rule::Marker, &[DatastoreRollback], 0),
-    (Rule::Clock, &[Skew], 0),
-    (Rule::Skip, &[CutDatacenter], 0),
-    (Rule::Redo, &[CutDatacenter], 0),
-    (Rule::Causal, &[OneWay, Cut], 0),
-    (Rule::ImageReplay, &[CutDatacenter], 0),
+    (Rule::Clock, &[Skew], 46),
+    (Rule::Skip, &[CutDatacenter], 1),
+    (Rule::Redo, &[CutDatacenter], 2),
+    (Rule::Causal, &[OneWay, Cut], 68),
+    (Rule::ImageReplay, &[CutDatacenter], 11),
     (Rule::Majority, &[Isolate], 0),
-    (Rule::Void, &[Isolate], 0),
+    (Rule::Void, &[Isolate], 82),
+    (Rule::Fence, &[Suspend], 45),
+    (Rule::Position, &[Exchange; 12], 206),
 ];
 
 /// A run of so many seeds also makes sure that the known faults which it has not seen still exist.
@@ -287,7 +288,9 @@ fn is_noticed(row: usize, args: &Args) -> bool {
 
 /// Returns the number of seeds that fail without a rule.
 fn play_without(name: &str, args: &Args) -> u64 {
-    let Some((rule, _, faults, _)) = PLANTED.iter().find(|(rule, ..)| format!("{rule:?}") == name) else {
+    let rows = PLANTED.iter().map(|(rule, _, faults, _)| (rule, faults));
+    let mut rows = rows.chain(PLANTED_VALUES.iter().map(|(rule, faults, _)| (rule, faults)));
+    let Some((rule, faults)) = rows.find(|(rule, _)| format!("{rule:?}") == name) else {
         println!("no planted rule has the name {name}");
         return args.seeds;
     };

@@ -81,6 +81,7 @@ pub struct Timeline {
     changes: usize,
     struck: u64,
     faulty_at: u64,
+    has_settled: bool,
 }
 
 fn nodes_of(bits: u64) -> impl Iterator<Item = usize> {
@@ -124,7 +125,16 @@ impl Timeline {
         }
         // A new cluster serves when its nodes have met.
         let rebuilding = racks.iter().sum();
-        Timeline { racks, datacenters, periods: Vec::new(), rebuilding, changes: 0, struck: 0, faulty_at: 0 }
+        Timeline {
+            racks,
+            datacenters,
+            periods: Vec::new(),
+            rebuilding,
+            changes: 0,
+            struck: 0,
+            faulty_at: 0,
+            has_settled: false,
+        }
     }
 
     /// A fault strikes a node that leaves no trace in the world, such as the reset of a connection.
@@ -133,7 +143,7 @@ impl Timeline {
     }
 
     pub fn on_loss(&mut self, node: usize) {
-        self.rebuilding |= 1 << node;
+        (self.rebuilding, self.has_settled) = (self.rebuilding | 1 << node, false);
         self.strike(node);
     }
 
@@ -144,9 +154,20 @@ impl Timeline {
     /// All nodes claim to be ready, so their earlier faults explain nothing any more. Several nodes that have lost their votes get
     /// them back only in an election, and their status does not show that.
     pub fn on_settled(&mut self) {
-        self.changes = 0;
+        (self.changes, self.has_settled) = (0, true);
         if self.rebuilding.is_power_of_two() || self.faulty_at == 0 {
             self.rebuilding = 0;
+        }
+    }
+
+    /// Returns how long the nodes that have lost state may take after the last fault. A copy from another datacenter takes a round
+    /// trip for every few keys, so only the schedule's limit for a recovery bounds it.
+    fn rebuild_time(&self) -> u64 {
+        let node = self.rebuilding.trailing_zeros() as usize % 64;
+        match self.rebuilding.is_power_of_two() && group_of(&self.racks, node) != group_of(&self.datacenters, node) {
+            true => REBUILD,
+            false if self.has_settled => REBUILDS,
+            false => u64::MAX,
         }
     }
 
@@ -172,7 +193,7 @@ impl Timeline {
         health.silent &= !health.down;
         if health.down | health.silent | health.sick | health.slow | self.struck != 0 || !world.cuts.is_empty() {
             self.faulty_at = world.now;
-        } else if world.now >= self.faulty_at + if self.rebuilding.is_power_of_two() { REBUILD } else { REBUILDS } {
+        } else if self.rebuilding != 0 && world.now - self.faulty_at >= self.rebuild_time() {
             self.rebuilding = 0;
         }
         (health.rebuilding, health.changes) = (self.rebuilding & health.members, self.changes);

@@ -25,6 +25,8 @@ const SHAPES: &[&[usize]] = &[&[3], &[3], &[3], &[5], &[2], &[3, 1], &[2, 2], &[
 /// After the faults all replicas must be ready within this time, and after the last write equal within that one.
 const RECOVERY: u64 = 10_000;
 const CONVERGENCE: u64 = 2000;
+/// The world's datastores list four keys in a step of SCAN, and a step between datacenters takes up to 110 ms.
+const RECOVERY_PER_KEY: u64 = 30;
 /// The operator looks so often at a cluster that does not recover.
 const OPERATOR_PERIOD: u64 = 2000;
 /// The last phase lasts until the requests that have reached the broken nodes have timed out, and new ones have followed.
@@ -194,7 +196,8 @@ impl Run {
 
     /// Returns false if the replicas do not become ready in time, or the condition does not hold by then.
     fn await_recovery(&mut self, is_done: fn(&Run) -> bool) -> Result<bool, Abort> {
-        for _ in 0..RECOVERY / OPERATOR_PERIOD {
+        let keys = self.workload.as_ref().map_or(0, |workload| workload.keys.len() as u64);
+        for _ in 0..(RECOVERY + keys * RECOVERY_PER_KEY) / OPERATOR_PERIOD {
             if self.run_until(OPERATOR_PERIOD, |run| run.world.is_settled(false) && is_done(run))? {
                 return Ok(true);
             }

@@ -49,9 +49,11 @@ const WAITING: &[&[&str]] = &[
 const SIMULATIONS: &[&[&str]] = &[
     &["sim", "--seeds", "15", "--commit-seeds", "15"],
     &["sim", "--changes", "--seeds", "40", "--commit-seeds", "10"],
+    &["sim", "log", "--narrow", "--seeds", "300"],
+    &["sim", "log", "--narrow", "--changes", "--seeds", "100"],
+    &["sim", "log", "--narrow", "--databases", "--changes", "--seeds", "40"],
     &["sim", "log", "--seeds", "300"],
-    &["sim", "log", "--changes", "--seeds", "100"],
-    &["sim", "log", "--databases", "--changes", "--seeds", "40"],
+    &["sim", "log", "--databases", "--changes", "--seeds", "30"],
     &["sim", "log", "--planted", "--seeds", "2000"],
 ];
 
