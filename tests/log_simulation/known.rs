@@ -6,9 +6,9 @@
 use crate::cost::Cause;
 use crate::faults::Fault;
 use crate::features::Feature;
-use crate::model::{Leniency, Level, Request};
+use crate::model::{Leniency, Level, Request, Rules};
 use crate::progress::Attempt;
-use crate::schedule::Run;
+use crate::schedule::{FIRST_WITH_CHANGES, Run, WITH_DATABASES};
 use crate::verdict::{KeyCase, Kind};
 
 pub struct Known {
@@ -34,7 +34,21 @@ pub const KNOWN: &[Known] = &[
         description: "The effects on a key that may have been evicted have no probe, so a late update creates the key again.",
         kinds: &[Kind::Value],
         applies: |evidence| evidence.has(Feature::Eviction) && evidence.passes(Leniency::LateUpdates),
-        example: Some((&[Feature::ShortDeadlines, Feature::Eviction], &[Fault::DatastoreRefuses], 0)),
+        example: Some((&[Feature::ShortDeadlines, Feature::Eviction], &[Fault::DatastoreRefuses], 75)),
+    },
+    Known {
+        name: "update at a source without a log outlives its deadline",
+        description: "A replica applies entries that it cannot merge without their deadlines, and the others are rebuilt from it.",
+        kinds: &[Kind::Value],
+        applies: |evidence| evidence.run.losses.has_lost_logs() && evidence.passes(Leniency::LateUpdates),
+        example: Some((&[Feature::ShortDeadlines, Feature::SlowDatastores, Feature::NoDirectory], &[], 428)),
+    },
+    Known {
+        name: "new cluster lets a request overtake a write",
+        description: "A new cluster uses the oldest version at first, in which a forwarded call does not name the writes before it.",
+        kinds: &[Kind::Value],
+        applies: |evidence| evidence.is_early_own_key(),
+        example: Some((&[Feature::EachQuorum, Feature::OwnKeys], &[], FIRST_WITH_CHANGES + WITH_DATABASES + 11)),
     },
     Known {
         name: "dirty key waits for a broken replica",
@@ -122,6 +136,13 @@ impl Evidence<'_> {
                 && attempt.ended - attempt.began < 2500
                 && (has_deadline || self.has(Feature::Eviction))
                 && self.run.timeline.explains(attempt, true)
+        })
+    }
+
+    /// Returns true for a connection's own key of the first seconds whose final value is right, so that only a reply is wrong.
+    fn is_early_own_key(&self) -> bool {
+        self.key.is_some_and(|case| {
+            case.key.rules == Rules::OwnWrites && case.key.history[0].began < 4000 && case.follows_conflict_rules()
         })
     }
 

@@ -65,6 +65,11 @@ impl Losses {
         self.episodes.last().map_or(0, Episode::racks)
     }
 
+    /// Returns true if several racks have lost state in one episode, and a log was among it.
+    pub fn has_lost_logs(&self) -> bool {
+        self.episodes.iter().any(|episode| episode.racks() > 1 && episode.losses.iter().any(|loss| loss.lost.log))
+    }
+
     pub fn is_only_rack(&self, rack: usize) -> bool {
         self.racks.iter().filter(|datacenter| **datacenter == self.racks[rack]).count() == 1
     }
