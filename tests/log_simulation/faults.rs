@@ -93,9 +93,9 @@ impl Fault {
     }
 }
 
-/// Returns true if a node's datastore is so slow that requests can time out.
-pub fn lags(node: &Node) -> bool {
-    node.slowness.micros_per_command >= LAGGING
+/// Returns true if a node's datastore is so slow that requests can time out, or is still busy with a batch from that time.
+pub fn lags(node: &Node, now: u64) -> bool {
+    node.slowness.micros_per_command >= LAGGING || node.is_datastore_busy(now + 500)
 }
 
 pub fn inject(fault: Fault, at: usize, world: &mut World) {

@@ -80,8 +80,8 @@ pub const KNOWN: &[Known] = &[
     },
     Known {
         name: "flushed markers divide the cluster",
-        description: "All datastores lose their markers. Each datacenter chooses a source of its own, and one never recovers.",
-        kinds: &[Kind::Stuck],
+        description: "All datastores lose their markers. Each datacenter chooses its own source, and one hangs or loses writes.",
+        kinds: &[Kind::Stuck, Kind::Value],
         applies: |evidence| {
             let Run { injected, world, .. } = evidence.run;
             injected.iter().any(|one| one.fault == Fault::FlushMarker)

@@ -9,6 +9,7 @@
 //! | a node of the scope is killed | then, or in the next 0.5 s |
 //! | a node of the scope stops, is paused, or loses a link, its datastore, its disk or its state | then, or in the next 2 s |
 //! | the client's node stops or is paused | meanwhile, or in the next second |
+//! | a datastore of the scope lags | the same |
 //! | the client's node reaches no sound replica, or at a quorum level no sound majority | the same |
 //! | more than one link of the scope is dead, or one while a node is broken | the same |
 //! | the ring changes while a node of the scope is broken, or changes twice | the same |
@@ -19,6 +20,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::faults::lags;
 use crate::model::Level;
 use crate::world::World;
 
@@ -188,7 +190,7 @@ impl Timeline {
             health.silent |=
                 u64::from(node.paused_until > world.now || node.is_stopping || node.place.is_removed) << at;
             health.sick |= u64::from(is_sick) << at;
-            health.slow |= u64::from(crate::faults::lags(node)) << at;
+            health.slow |= u64::from(lags(node, world.now)) << at;
         }
         health.silent &= !health.down;
         if health.down | health.silent | health.sick | health.slow | self.struck != 0 || !world.cuts.is_empty() {

@@ -82,7 +82,7 @@ pub struct Node {
 }
 
 impl Node {
-    fn is_datastore_busy(&self, now: u64) -> bool {
+    pub fn is_datastore_busy(&self, now: u64) -> bool {
         self.works_until / 1000 > now
     }
 
