@@ -162,8 +162,13 @@ fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
         if log.state == dynomite_log::Status::DISK_FAILED {
             found.problem(address, &log.state, "make room in hints_directory, or repair its disk");
         } else if !log.diverged_from.is_empty() {
+            let side = match log.state == dynomite_log::Status::DIVERGED {
+                true => "this node serves no client, so it also lacks every write since then",
+                false => "this node goes on serving",
+            };
             let finding = format!(
-                "its datastore and those of {} each have writes that the other side lacks, and they cannot be merged; nothing is deleted",
+                "its datastore and those of {} each have writes that the other side lacks, and they cannot be merged; nothing is \
+                 deleted, and {side}",
                 log.diverged_from
             );
             let action =

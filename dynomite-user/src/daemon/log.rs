@@ -64,6 +64,7 @@ impl ModeEnvironment for Cluster {
     fn log_settings(&self) -> Settings {
         let config = &self.config;
         Settings {
+            cluster: crc32fast::hash(config.cluster_name.as_deref().unwrap_or_default().as_bytes()),
             databases: config.served_databases(),
             has_default_databases: config.databases.is_none() && config.served_databases().count > 1,
             partitioner: config.partitioner.clone(),

@@ -151,8 +151,10 @@ impl DirtyKeys {
         let is_unanswered = || {
             view.reachable().any(|(member, one)| one.content == Content::Whole && !dirty.lacking.contains(&member.id))
         };
+        // A broken replica holds up the decisions once, and not once for each key.
+        let may_answer = |id| !dirty.lacking.contains(&id) && !view.peers.is_broken_for(id, ANSWER_TIMEOUT, view.now);
         // A key that may only have been evicted usually exists nowhere.
-        view.now.since(dirty.since) < ANSWER_TIMEOUT
+        view.now.since(dirty.since) < ANSWER_TIMEOUT && view.others().any(|member| may_answer(member.id))
             || view.wall_micros / 1000 < dirty.extended_to
             || dirty.is_recorded && !self.refused.contains(key) && is_unanswered()
     }

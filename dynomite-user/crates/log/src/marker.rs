@@ -25,6 +25,8 @@ pub struct Marker {
 /// The facts with which a datastore's last writes can be kept after the loss of their log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Author {
+    /// `Settings::cluster`.
+    pub cluster: u32,
     pub node: NodeId,
     /// The stream of the node's own entries.
     pub stream: Origin,

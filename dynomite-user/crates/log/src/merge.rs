@@ -72,6 +72,8 @@ pub struct Setting {
     pub is_concurrent: bool,
     /// A concurrent effect has found or set a deadline.
     pub has_deadlines: bool,
+    /// The last change of the key's deadline here has removed it.
+    pub is_persisted: bool,
     /// The stamp of the effect's entry, in milliseconds.
     pub millis: u64,
 }
@@ -131,8 +133,8 @@ impl History {
         if !self.writers.iter().any(is_other) {
             return Merged::unopposed(entry, effect);
         }
-        let setting =
-            Setting { is_concurrent: true, has_deadlines: self.deadline.is_some(), millis: entry.micros / 1000 };
+        let (has_deadlines, is_persisted) = (self.deadline.is_some(), self.lives.is_persisted());
+        let setting = Setting { is_concurrent: true, has_deadlines, is_persisted, millis: entry.micros / 1000 };
         let mut merged = Merged { effects: SmallVec::new(), setting, differs: false, lacks: false, ends_at: None };
         if self.overwritten > stamp && Rule::Skip.holds() {
             return merged;
@@ -209,12 +211,14 @@ pub fn may_have_expired(probe: i64, millis: u64) -> bool {
 pub fn judge_probe(here: i64, there: i64, setting: Setting) -> Option<Trouble> {
     let has_deadlines = setting.has_deadlines || here >= 0 || there >= 0;
     let has_expired_there = there == ABSENT && may_have_expired(here, setting.millis);
+    // A key that has lost its deadline by a write is no sign that the key has expired and was created again.
+    let is_explained = here == -1 && setting.is_persisted;
     if here.min(0) == there.min(0) || here == UNPROBED || !Rule::Probe.holds() {
         None
     } else if setting.is_concurrent && !has_deadlines {
         // One of the concurrent effects has created or removed the key, and the conflict rules cover that.
         None
-    } else if here < there || has_expired_there && !setting.is_concurrent {
+    } else if here < there && !is_explained || has_expired_there && !setting.is_concurrent {
         Some(Trouble::Lacks)
     } else {
         Some(Trouble::Differs)

@@ -11,6 +11,8 @@ use crate::version::Version;
 
 #[derive(Clone, Debug)]
 pub struct Settings {
+    /// A checksum of the cluster's name.
+    pub cluster: u32,
     pub databases: Databases,
     /// The configuration does not say how many databases are served, so `ONLY_FIRST_DATABASE` counts.
     pub has_default_databases: bool,
@@ -40,6 +42,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
+            cluster: 0,
             databases: Databases::default(),
             has_default_databases: false,
             partitioner: Partitioner::default(),

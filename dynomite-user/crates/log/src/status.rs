@@ -92,6 +92,7 @@ pub struct Status {
 
 impl Status {
     /// The `obstacle` of a node whose disk is full or broken.
+    pub const DIVERGED: &str = crate::phase::DIVERGED;
     pub const DISK_FAILED: &str = "the log's file cannot be written";
 
     /// Adds the state of a shard that this node owns.

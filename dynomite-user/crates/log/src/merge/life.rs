@@ -13,6 +13,8 @@ use crate::rules::Rule;
 enum End {
     At(u64),
     Never,
+    /// An update has created the key.
+    Unset,
     Deleted,
 }
 
@@ -54,7 +56,7 @@ impl Lives {
             Kind::Overwrite | Kind::Deadline => effect.head.deadline.map_or(End::Never, End::At),
             _ if effect.head.probe == ABSENT && effect.may_create() => {
                 self.created_at = self.created_at.max(millis);
-                End::Never
+                End::Unset
             }
             _ => return,
         };
@@ -64,6 +66,10 @@ impl Lives {
         if self.last.is_none_or(|(last, _)| last <= stamp) {
             self.last = Some((stamp, end));
         }
+    }
+
+    pub fn is_persisted(&self) -> bool {
+        self.last.is_some_and(|(_, end)| end == End::Never)
     }
 
     /// Returns true if the key was created again after the deadline that this effect has found.

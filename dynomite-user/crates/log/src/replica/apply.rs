@@ -136,7 +136,8 @@ impl Replica {
                 kind => {
                     let key = effect.key.clone();
                     // The effect overwrites the key, or creates it. The probe shows if this datastore has it all the same.
-                    let is_creation = effect.head.probe == ABSENT && kind != Kind::FieldProbe;
+                    let meets_unlogged = self.identity.may_have_newer(&key);
+                    let is_creation = effect.head.probe == ABSENT && kind != Kind::FieldProbe && !meets_unlogged;
                     let is_complete = !is_concurrent && !is_unmergeable && (kind == Kind::Overwrite || is_creation);
                     let mut merged = match is_concurrent {
                         true => self.window.merge(entry, effect, cx.wall_micros / 1000),
@@ -145,6 +146,8 @@ impl Replica {
                     // A dropped entry may have removed the deadline.
                     merged.ends_at.take_if(|_| is_unmergeable);
                     cx.counts.conflicts += u64::from(merged.setting.is_concurrent);
+                    // The datastore has writes that the origin has not seen, and whose entries are gone.
+                    merged.setting.is_concurrent |= is_unmergeable || meets_unlogged;
                     self.plan_merged(&key, &[merged], flight, cx);
                     if self.is_first_write_in_scan(&key) && !is_complete && cx.holds(&key) {
                         // The effect may have met a value that the rebuild has not replaced yet.
@@ -241,7 +244,9 @@ impl Replica {
         }
         if self.needs_probe(effect, setting) {
             flight.batch.push_words(&[b"PEXPIRETIME", bare]);
-            let extension = effect.extension();
+            // A key may vanish by eviction as it does at a deadline.
+            let has_deadlines = setting.has_deadlines || self.eviction.may_have_evicted();
+            let (setting, extension) = (Setting { has_deadlines, ..setting }, effect.extension());
             flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting, extension });
         }
         if keeps_alive {

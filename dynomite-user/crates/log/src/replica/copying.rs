@@ -40,6 +40,8 @@ pub struct Copying {
     questions: VecDeque<(NodeId, Message, Moment)>,
     /// The `Want` that is not answered yet: its id and receiver, and when it was sent.
     asked: Option<(u64, NodeId, Moment)>,
+    /// Its receiver was unable already, so the question gives way to one that another replica can answer.
+    is_long_shot: bool,
     /// Its answer waits until the datastore has the entries that the images contain.
     answer: Option<(Vec<Image>, Vector, Moment)>,
     /// The time that is added to `ANSWER_TIMEOUT`, because answers have come too late.
@@ -149,7 +151,7 @@ impl Replica {
             (copying.turn, copying.has_timed_out) = (copying.turn + 1, true);
         }
         copying.answer.take_if(|(_, _, at)| cx.now.since(*at) >= ANSWER_TIMEOUT);
-        if copying.asked.is_some()
+        if copying.asked.is_some() && !copying.is_long_shot
             || copying.answer.is_some()
             || self.session.flight().is_some_and(|flight| flight.has_copies)
         {
@@ -166,16 +168,19 @@ impl Replica {
         sources.rotate_left(turn);
         // A replica whose datastore is down would not answer.
         let has_answered = |id| copying.answered.is_some_and(|(last, at)| last == id && cx.now.since(at) < HEARD_FOR);
-        sources.sort_by_key(|id| cx.peers.fitness(*id, cx.now) == Fitness::Unable && !has_answered(*id));
+        let mut sources: Vec<(bool, NodeId)> =
+            sources.into_iter().map(|id| (cx.peers.fitness(id, cx.now) == Fitness::Unable && !has_answered(id), id)).collect();
+        sources.sort_by_key(|(is_unable, _)| *is_unable);
+        sources.retain(|(is_unable, id)| copying.asked.is_none_or(|(_, to, _)| !is_unable && to != *id));
         copying.asks_at = cx.now + IMAGE_PERIOD;
         let rate = (cx.settings.keys_per_second / cx.copiers.max(1)).max(1);
         let count = copying.keys_max().min(rate as usize);
-        for source in sources {
+        for (is_unable, source) in sources {
             let wanted = self.dirty.iter().filter(|(_, dirty)| dirty.may_ask(source, cx.now));
             let keys: Vec<Bytes> = wanted.map(|(key, _)| key.clone()).take(count).collect();
             if !keys.is_empty() {
                 let id = cx.random.u64(..);
-                copying.asked = Some((id, source, cx.now));
+                (copying.asked, copying.is_long_shot) = (Some((id, source, cx.now)), is_unable && self.phase.is_whole());
                 copying.asks_at = cx.now + Duration::from_secs(1) * keys.len() as u32 / rate;
                 return cx.send(source, Message::Want { id, keys, after: self.applied.clone() });
             }

@@ -100,6 +100,7 @@ impl Replica {
         let mut lineage = self.identity.lineage();
         lineage.copies += u64::from(flight.has_copies);
         let author = Author {
+            cluster: cx.settings.cluster,
             node: cx.id,
             stream: self.stream.origin(),
             has_decided_last,

@@ -116,10 +116,10 @@ impl Replica {
 
     /// Returns the entries of this log that the datastore had before the rebuild, perhaps from a log that is lost.
     fn entries_in_datastore(&self) -> Vector {
-        let Some(Marker { applied, executed, .. }) = &self.phase.survey().marker else { return Vector::default() };
-        let mut contained = applied.clone();
+        let Survey { marker, unmarked, .. } = self.phase.survey();
+        let mut contained = marker.as_ref().map_or(unmarked, |marker| &marker.applied).clone();
         contained.meet(self.store.logged());
-        if let Some(last) = executed {
+        if let Some(Marker { applied, executed: Some(last), .. }) = marker {
             let counts = |number: &u64| self.store.get(last.stream, *number).is_some_and(|one| last.includes(one));
             let decided = (applied.get(last.stream) + 1..=last.number).rfind(counts);
             decided.into_iter().for_each(|number| contained.raise(last.stream, number));

@@ -149,6 +149,7 @@ impl Replica {
         let is_sound = uncommitted != Uncommitted::MayBeVoid && !marker.author.is_some_and(|one| one.has_wrong_keys);
         let has_gap = !history::includes(&own, self.store.floor());
         match () {
+            () if self.is_of_another_cluster(marker, view) => Verdict::Diverged(marker.reached()),
             // A process sends an entry before it replies, so this one was lost with its process before any client learned of it,
             // unless the node was cut off.
             () if has_gap && is_one_batch => Verdict::Included,
@@ -156,6 +157,14 @@ impl Replica {
             () if are_own => Verdict::Mergeable(Unlogged { entries: lost, keys }),
             () => Verdict::Ahead,
         }
+    }
+
+    /// Returns true for the keys of another cluster, for example from the wrong RDB file. Clusters need not have names, so
+    /// a datastore also counts as such if this node's log has known it, and has nothing in common with its present history.
+    fn is_of_another_cluster(&self, marker: &Marker, view: &View) -> bool {
+        let is_swapped = !self.identity.is_unused() && !self.identity.has_written(marker);
+        let is_related = marker.applied.iter().any(|(origin, _)| origin != GENERATION && self.store.logged().get(origin) > 0);
+        marker.author.is_some_and(|one| one.cluster != view.settings.cluster) || is_swapped && !is_related
     }
 
     fn fate_of(&self, last: Executed, marker: &Marker, view: &View) -> Uncommitted {
