@@ -6,7 +6,7 @@ use crate::losses::Lost;
 use crate::ring::random_tokens;
 use crate::world::{Node, World};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fault {
     Isolate,
     Cut,
@@ -49,6 +49,7 @@ pub enum Fault {
     /// A node is cut off, and removed from the ring while it runs.
     RemoveRunning,
     /// The host gets back an earlier state. A node that restarts for it may be cut off.
+    #[value(skip)]
     Restore(Restored),
     /// Another client flushes the keys of a datastore, and leaves its marker.
     FlushKeys,

@@ -138,6 +138,9 @@ struct Args {
     /// Give each seed exactly these features
     #[arg(long, value_delimiter = ',', num_args = 0..)]
     features: Option<Vec<Feature>>,
+    /// Inject only these faults
+    #[arg(long, value_delimiter = ',')]
+    faults: Vec<Fault>,
     /// Print the findings that are known faults, too
     #[arg(long)]
     show_known: bool,
@@ -235,7 +238,7 @@ impl Args {
 
 /// Returns the number of checks, and of those that have failed.
 fn play_seeds(args: &Args) -> (u64, u64) {
-    let focus = Focus { faults: &[], features: args.features.as_deref().map(Features::of) };
+    let focus = Focus { faults: &args.faults, features: args.features.as_deref().map(Features::of) };
     let totals = Mutex::new((Counts::default(), vec![0_u64; KNOWN.len()]));
     let passes = |seed| {
         let verdict = play(seed, focus, None);
@@ -249,7 +252,8 @@ fn play_seeds(args: &Args) -> (u64, u64) {
     let (counts, known) = totals.into_inner().expect("no holder panics");
     println!("{counts}");
     KNOWN.iter().zip(&known).for_each(|(row, seeds)| println!("known fault in {seeds} seeds: {}", row.name));
-    let is_thorough = args.seeds >= SEEDS_FOR_KNOWN && !args.narrow && args.features.is_none();
+    let is_thorough =
+        args.seeds >= SEEDS_FOR_KNOWN && !args.narrow && args.features.is_none() && args.faults.is_empty();
     let unseen: Vec<&Known> =
         KNOWN.iter().zip(known).filter(|(_, seeds)| is_thorough && *seeds == 0).map(|(row, _)| row).collect();
     let gone = count_failures(0..unseen.len() as u64, |row| still_fails(unseen[row as usize]));

@@ -15,8 +15,9 @@
 //! | the ring changes while a node of the scope is broken, or changes twice | the same |
 //! | a node is broken, and the key may have expired before its extension | the same |
 //!
-//! A node that has lost state is sound again when the cluster has had no fault for a while. A change of the ring ends when all nodes
-//! are ready.
+//! A node that has lost state is sound again when the cluster has had no fault for a while. If several nodes have lost state, one
+//! of their datastores may have writes that no log has, and then all other replicas are rebuilt from it. A change of the ring ends
+//! when all nodes are ready.
 
 use std::collections::BTreeSet;
 
@@ -198,7 +199,8 @@ impl Timeline {
         } else if self.rebuilding != 0 && world.now - self.faulty_at >= self.rebuild_time() {
             self.rebuilding = 0;
         }
-        (health.rebuilding, health.changes) = (self.rebuilding & health.members, self.changes);
+        let rebuilding = if self.rebuilding.count_ones() > 1 { u64::MAX } else { self.rebuilding };
+        (health.rebuilding, health.changes) = (rebuilding & health.members, self.changes);
         let last = self.periods.last();
         if last.is_some_and(|last| last.health == health && last.cuts == world.cuts && last.struck | self.struck == 0) {
             return;

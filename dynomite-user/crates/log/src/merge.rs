@@ -107,7 +107,7 @@ impl History {
             None => self.writers.push((entry.origin, entry.number)),
         }
         self.deadline = self.deadline.into_iter().chain(effect.deadlines()).min();
-        self.lives.add(stamp, effect);
+        self.lives.add(entry, effect);
         match effect.head.kind {
             Kind::Overwrite | Kind::Flush => self.overwritten = self.overwritten.max(stamp),
             Kind::Image | Kind::FieldProbe => {}
@@ -150,7 +150,10 @@ impl History {
             merged.differs = has_expired && !later.is_empty();
             later.retain(|later| !(effect.is_deletion() && life::has_ended(later, now)));
             // The overwrite's own deadline may have passed, and then the first of these updates creates the key.
-            merged.ends_at = effect.head.deadline.filter(|_| !later.is_empty() && life::continues_with(&later));
+            merged.ends_at = effect
+                .head
+                .deadline
+                .filter(|deadline| !later.is_empty() && self.lives.continue_until(*deadline, &later));
             merged.effects.push(effect);
             merged.effects.extend(later);
             return merged;
@@ -294,6 +297,21 @@ impl Window {
             merged.ends_at.take_if(|deadline| *deadline > now);
         }
         merged
+    }
+
+    /// Returns the deadline that an entry which the update has not seen has given to its life. `applied` and `get` are as for
+    /// `cover`, and the entries of `floor` are dropped.
+    pub fn unseen_deadline<'a>(
+        &mut self,
+        (entry, effect): (&Entry, &Effect),
+        (floor, applied): (&Vector, &Vector),
+        get: impl Fn(Origin, u64) -> Option<&'a Entry>,
+    ) -> Option<u64> {
+        let find = |window: &Window| window.keys.get(&effect.key[..])?.lives.unseen_deadline(entry, effect);
+        let setter = find(self).and_then(|unseen| get(unseen.origin, unseen.number))?;
+        // Every effect with a later stamp than that of the deadline is among those that its entry has not seen.
+        setter.seen.includes(floor).then(|| self.cover(&setter.seen, applied, get))?;
+        find(self).filter(|_| self.flushed(effect) == Stamp::default()).map(|unseen| unseen.deadline)
     }
 
     /// Forgets the histories from time to time. Building them again takes a small part of that time.

@@ -4,8 +4,9 @@
 //! Each datastore expires keys by itself, so a replica cannot know whether a key still exists when its batch runs. So an
 //! update is followed by its life's deadline, for a key that has none: a key that the update has just created ends at once.
 
-use crate::effect::{ABSENT, Effect, Kind};
-use crate::position::Stamp;
+use crate::effect::{ABSENT, Effect, Kind, UNPROBED};
+use crate::entry::Entry;
+use crate::position::{Origin, Stamp, Vector};
 use crate::rules::Rule;
 
 /// The state in which an effect has left a key's deadline.
@@ -13,18 +14,39 @@ use crate::rules::Rule;
 enum End {
     At(u64),
     Never,
-    /// An update has created the key.
-    Unset,
     Deleted,
+}
+
+/// An effect that has set or removed the deadline, and its entry.
+#[derive(Clone, Copy)]
+struct Change {
+    stamp: Stamp,
+    end: End,
+    origin: Origin,
+    number: u64,
+}
+
+impl Change {
+    fn is_within(&self, origin: Origin, seen: &Vector) -> bool {
+        self.origin == origin || seen.get(self.origin) >= self.number
+    }
+}
+
+/// The deadline that a concurrent entry has given to the life of an update.
+#[derive(Clone, Copy)]
+pub struct Unseen {
+    pub deadline: u64,
+    pub origin: Origin,
+    pub number: u64,
 }
 
 /// The lives of one key, as far as its applied effects show them.
 #[derive(Clone, Default)]
 pub struct Lives {
-    /// The last effect that has set or removed the deadline, or has created the key.
-    last: Option<(Stamp, End)>,
-    /// When an update has last found no key, and when a deadline was first changed, in milliseconds.
-    created_at: u64,
+    last: Option<Change>,
+    /// The last update that has found no key: its stamp, its origin, and the entries that it has seen.
+    creation: Option<Box<(Stamp, Origin, Vector)>>,
+    /// When a deadline was first changed, in milliseconds.
     extended_at: Option<u64>,
 }
 
@@ -43,44 +65,67 @@ pub fn has_ended(effect: &Effect, now: u64) -> bool {
     deadline_of(effect).is_some_and(|deadline| deadline <= now)
 }
 
-/// Returns true if these effects neither change a key's deadline, nor begin a new life.
-pub fn continues_with(effects: &[Effect]) -> bool {
-    effects.iter().all(|effect| effect.head.kind != Kind::Deadline && effect.head.probe != ABSENT) && Rule::Life.holds()
-}
-
 impl Lives {
-    pub fn add(&mut self, stamp: Stamp, effect: &Effect) {
-        let millis = stamp.0 / 1000;
+    pub fn add(&mut self, entry: &Entry, effect: &Effect) {
+        let (stamp, millis) = (entry.stamp(), entry.micros / 1000);
         let end = match effect.head.kind {
             Kind::Overwrite if effect.is_deletion() => End::Deleted,
             Kind::Overwrite | Kind::Deadline => effect.head.deadline.map_or(End::Never, End::At),
-            _ if effect.head.probe == ABSENT && effect.may_create() => {
-                self.created_at = self.created_at.max(millis);
-                End::Unset
+            _ => {
+                let is_last = self.creation.as_ref().is_none_or(|creation| creation.0 <= stamp);
+                if effect.head.probe == ABSENT && effect.may_create() && is_last {
+                    self.creation = Some(Box::new((stamp, entry.origin, entry.seen.clone())));
+                }
+                return;
             }
-            _ => return,
         };
         if effect.head.kind == Kind::Deadline && found(effect).is_some() {
             self.extended_at = Some(self.extended_at.map_or(millis, |first| first.min(millis)));
         }
-        if self.last.is_none_or(|(last, _)| last <= stamp) {
-            self.last = Some((stamp, end));
+        if self.last.is_none_or(|last| last.stamp <= stamp) {
+            self.last = Some(Change { stamp, end, origin: entry.origin, number: entry.number });
         }
     }
 
+    /// Returns when an update has last found no key, in milliseconds.
+    fn created_at(&self) -> u64 {
+        self.creation.as_ref().map_or(0, |creation| creation.0.0 / 1000)
+    }
+
+    /// Returns the last change of the deadline, unless a new life has begun since. An update that has found no key before
+    /// a concurrent deadline begins none.
+    fn current(&self) -> Option<Change> {
+        self.last.filter(|last| {
+            self.creation.as_deref().is_none_or(|(stamp, origin, seen)| match last.end {
+                // Within one entry, an update creates the key before it gets a deadline.
+                _ if *stamp <= last.stamp => true,
+                End::At(deadline) => self.created_at() < deadline && !last.is_within(*origin, seen),
+                End::Never | End::Deleted => false,
+            })
+        })
+    }
+
     pub fn is_persisted(&self) -> bool {
-        self.last.is_some_and(|(_, end)| end == End::Never)
+        self.current().is_some_and(|last| last.end == End::Never)
+    }
+
+    /// Returns true if these effects, which follow a concurrent deadline, neither change it nor begin a new life.
+    pub fn continue_until(&self, deadline: u64, effects: &[Effect]) -> bool {
+        let continues = |effect: &Effect| {
+            effect.head.kind != Kind::Deadline && (effect.head.probe != ABSENT || self.created_at() < deadline)
+        };
+        effects.iter().all(continues) && Rule::Life.holds()
     }
 
     /// Returns true if the key was created again after the deadline that this effect has found.
     fn is_reborn(&self, effect: &Effect) -> bool {
-        found(effect).is_some_and(|deadline| deadline <= self.created_at)
+        found(effect).is_some_and(|deadline| deadline <= self.created_at())
     }
 
     /// Returns true if an update must be left out, because it would change the key's next life or begin one.
     pub fn is_over(&self, effect: &Effect, now: u64) -> bool {
         let is_extended = self.extended_at.is_some_and(|at| found(effect).is_some_and(|deadline| at <= deadline));
-        let is_deleted = self.last.is_some_and(|(_, end)| end == End::Deleted) && has_ended(effect, now);
+        let is_deleted = self.current().is_some_and(|last| last.end == End::Deleted) && has_ended(effect, now);
         effect.head.kind != Kind::Deadline && (self.is_reborn(effect) && !is_extended || is_deleted)
     }
 
@@ -91,14 +136,27 @@ impl Lives {
 
     /// Returns the deadline at which an update with this stamp ends. `None`: the key may have none.
     pub fn deadline_for(&self, stamp: Stamp, effect: &Effect) -> Option<u64> {
-        match self.last {
-            None => deadline_of(effect),
-            // The update may have seen a PERSIST that an earlier deadline does not replace, and that is not known here.
-            Some((last, End::At(deadline))) if last > stamp || found(effect).is_some() => {
+        match self.current() {
+            None => deadline_of(effect).filter(|_| self.creation.is_none()),
+            // Otherwise the update may have seen a PERSIST that an earlier deadline does not replace, and that is not known here.
+            Some(Change { stamp: last, end: End::At(deadline), .. }) if last > stamp || found(effect).is_some() => {
                 Some(deadline.max(found(effect).filter(|_| last < stamp).unwrap_or(0)))
                     .filter(|_| effect.may_create() && Rule::Life.holds())
             }
             Some(_) => None,
         }
+    }
+
+    /// Returns the concurrent deadline that ends an update's life. It counts only if these lives have every effect that the
+    /// deadline's entry has not seen, because one of those may have removed it.
+    pub fn unseen_deadline(&self, entry: &Entry, effect: &Effect) -> Option<Unseen> {
+        let last = self.current().filter(|last| !last.is_within(entry.origin, &entry.seen))?;
+        let End::At(deadline) = last.end else { return None };
+        let is_alive = effect.head.probe == -1 || found(effect).is_some() || entry.micros / 1000 < deadline;
+        (is_alive && effect.head.probe != UNPROBED && effect.may_create() && Rule::Life.holds()).then_some(Unseen {
+            deadline,
+            origin: last.origin,
+            number: last.number,
+        })
     }
 }

@@ -139,12 +139,15 @@ impl Replica {
                     let meets_unlogged = self.identity.may_have_newer(&key);
                     let is_creation = effect.head.probe == ABSENT && kind != Kind::FieldProbe && !meets_unlogged;
                     let is_complete = !is_concurrent && !is_unmergeable && (kind == Kind::Overwrite || is_creation);
+                    let needs_deadline =
+                        is_concurrent && kind != Kind::Overwrite && (is_unmergeable || effect.head.probe < 0);
+                    let unseen = needs_deadline.then(|| self.unseen_deadline(entry, &effect, &reached)).flatten();
                     let mut merged = match is_concurrent {
                         true => self.window.merge(entry, effect, cx.wall_micros / 1000),
                         false => Merged::unopposed(entry, effect),
                     };
                     // A dropped entry may have removed the deadline.
-                    merged.ends_at.take_if(|_| is_unmergeable);
+                    merged.ends_at = merged.ends_at.filter(|_| !is_unmergeable).or(unseen);
                     cx.counts.conflicts += u64::from(merged.setting.is_concurrent);
                     // The datastore has writes that the origin has not seen, and whose entries are gone.
                     merged.setting.is_concurrent |= is_unmergeable || meets_unlogged;
@@ -161,6 +164,12 @@ impl Replica {
         if !copies.is_empty() {
             self.plan_restores(copies, &entry.seen, Some(entry), flight, cx);
         }
+    }
+
+    fn unseen_deadline(&mut self, entry: &Entry, effect: &Effect, reached: &Vector) -> Option<u64> {
+        let Replica { window, store, election, .. } = self;
+        let get = |origin, number| election.entry(store, origin, number).map(|entry| &**entry);
+        window.unseen_deadline((entry, effect), (store.floor(), reached), get)
     }
 
     /// A flush overwrites every key, so the effects with later stamps are executed again.

@@ -168,8 +168,10 @@ impl Replica {
         sources.rotate_left(turn);
         // A replica whose datastore is down would not answer.
         let has_answered = |id| copying.answered.is_some_and(|(last, at)| last == id && cx.now.since(at) < HEARD_FOR);
-        let mut sources: Vec<(bool, NodeId)> =
-            sources.into_iter().map(|id| (cx.peers.fitness(id, cx.now) == Fitness::Unable && !has_answered(id), id)).collect();
+        let mut sources: Vec<(bool, NodeId)> = sources
+            .into_iter()
+            .map(|id| (cx.peers.fitness(id, cx.now) == Fitness::Unable && !has_answered(id), id))
+            .collect();
         sources.sort_by_key(|(is_unable, _)| *is_unable);
         sources.retain(|(is_unable, id)| copying.asked.is_none_or(|(_, to, _)| !is_unable && to != *id));
         copying.asks_at = cx.now + IMAGE_PERIOD;
@@ -180,7 +182,8 @@ impl Replica {
             let keys: Vec<Bytes> = wanted.map(|(key, _)| key.clone()).take(count).collect();
             if !keys.is_empty() {
                 let id = cx.random.u64(..);
-                (copying.asked, copying.is_long_shot) = (Some((id, source, cx.now)), is_unable && self.phase.is_whole());
+                (copying.asked, copying.is_long_shot) =
+                    (Some((id, source, cx.now)), is_unable && self.phase.is_whole());
                 copying.asks_at = cx.now + Duration::from_secs(1) * keys.len() as u32 / rate;
                 return cx.send(source, Message::Want { id, keys, after: self.applied.clone() });
             }
@@ -198,7 +201,11 @@ impl Replica {
         (self.copying.has_timed_out, self.copying.answered) = (false, Some((from, cx.now)));
         self.copying.adapt(images.len(), images.iter().flat_map(|image| &image.dump).map(Bytes::len).sum());
         images.retain(|image| {
-            let is_better = image.trouble < self.dirty.trouble(&image.key);
+            let own = self.dirty.trouble(&image.key);
+            // A value that has got an extension in time is better than one that has expired before it.
+            let has_survived =
+                image.dump.is_some() && image.extended_to == 0 && self.dirty.extended_to(&image.key) != 0;
+            let is_better = image.trouble < own || has_survived && [image.trouble, own] == [Some(Trouble::Lacks); 2];
             if !is_better && self.dirty.on_no_better_value(&image.key, from, image.trouble) {
                 // The answers stay until every key has had its turn.
                 self.copying.forgets_at = cx.now + ANSWER_TIMEOUT;

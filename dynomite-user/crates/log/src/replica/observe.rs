@@ -105,7 +105,8 @@ impl Replica {
             // again has got it from the log.
             let probe = integer(replies.take_one()).filter(|probe| {
                 let name = database.name(key);
-                !self.dirty.on_own_write(&name) || *probe >= 0 && self.dirty.get(&name).is_some_and(DirtyKey::may_be_evicted)
+                !self.dirty.on_own_write(&name)
+                    || *probe >= 0 && self.dirty.get(&name).is_some_and(DirtyKey::may_be_evicted)
             });
             probes.push((key, probe.unwrap_or(UNPROBED)));
         }

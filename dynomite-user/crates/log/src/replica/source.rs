@@ -163,7 +163,8 @@ impl Replica {
     /// a datastore also counts as such if this node's log has known it, and has nothing in common with its present history.
     fn is_of_another_cluster(&self, marker: &Marker, view: &View) -> bool {
         let is_swapped = !self.identity.is_unused() && !self.identity.has_written(marker);
-        let is_related = marker.applied.iter().any(|(origin, _)| origin != GENERATION && self.store.logged().get(origin) > 0);
+        let is_related =
+            marker.applied.iter().any(|(origin, _)| origin != GENERATION && self.store.logged().get(origin) > 0);
         marker.author.is_some_and(|one| one.cluster != view.settings.cluster) || is_swapped && !is_related
     }
 
