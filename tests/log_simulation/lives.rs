@@ -2,9 +2,10 @@
 
 use dynomite_log::rules::Rule;
 use dynomite_protocol::resp::encode;
+use dynomite_tests::resp::words;
 
 use crate::histories::{cluster, isolate, values, with_and_without};
-use crate::shards::{ask, keys};
+use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
 const LIMITER: &str =
@@ -30,6 +31,33 @@ fn every_counter_of_a_rate_limiter_expires() {
     let [right, wrong] = with_and_without(Rule::Life, || immortal_counters(&[3, 3], [1, 4]));
     assert!(right == 0 && wrong > 0, "{right} {wrong}");
     assert_eq!(immortal_counters(&[3], [0, 1]), 0);
+}
+
+/// The same limiter as two commands. An increment in the other datacenter may fall between them, and arrive after the deadline.
+#[test]
+fn every_counter_expires_whose_deadline_is_a_second_command() {
+    let immortal = || {
+        let mut world = World::new(fastrand::Rng::with_seed(1), &[2, 2]);
+        world.run(4000);
+        // The key whose reply each of the four clients awaits.
+        let mut counting: [Option<u8>; 4] = [None; 4];
+        for step in 0..4400 {
+            world.run(1);
+            for (client, pending) in counting.iter_mut().enumerate() {
+                let (at, reply) = (client / 2 * 2, replies(&mut world, client));
+                if let Some(key) = pending.take_if(|_| !reply.is_empty()).filter(|_| reply == ":1\r\n") {
+                    world.send(at, client + 4, &words(&format!("PEXPIRE user{key} 40")));
+                }
+                if pending.is_none() && step % 12 == client && step < 4000 {
+                    let key = *pending.insert(world.random.u8(..10));
+                    world.send(at, client, &words(&format!("INCR user{key}")));
+                }
+            }
+        }
+        keys(&mut world).len()
+    };
+    let [right, wrong] = with_and_without(Rule::Life, immortal);
+    assert!(right == 0 && wrong > 0, "{right} {wrong}");
 }
 
 /// A key lives for two seconds. Node 2 is cut off and writes it in that time, and node 0 writes after its deadline.

@@ -299,15 +299,15 @@ impl Window {
         merged
     }
 
-    /// Returns the deadline that an entry which the update has not seen has given to its life. `applied` and `get` are as for
+    /// Returns the deadline that an entry which the update has not seen has given to its life. The update is effect `at` of its entry. `applied` and `get` are as for
     /// `cover`, and the entries of `floor` are dropped.
     pub fn unseen_deadline<'a>(
         &mut self,
-        (entry, effect): (&Entry, &Effect),
+        (entry, at, effect): (&Entry, usize, &Effect),
         (floor, applied): (&Vector, &Vector),
         get: impl Fn(Origin, u64) -> Option<&'a Entry>,
     ) -> Option<u64> {
-        let find = |window: &Window| window.keys.get(&effect.key[..])?.lives.unseen_deadline(entry, effect);
+        let find = |window: &Window| window.keys.get(&effect.key[..])?.lives.unseen_deadline(entry, at, effect);
         let setter = find(self).and_then(|unseen| get(unseen.origin, unseen.number))?;
         // Every effect with a later stamp than that of the deadline is among those that its entry has not seen.
         setter.seen.includes(floor).then(|| self.cover(&setter.seen, applied, get))?;

@@ -149,11 +149,19 @@ impl Lives {
 
     /// Returns the concurrent deadline that ends an update's life. It counts only if these lives have every effect that the
     /// deadline's entry has not seen, because one of those may have removed it.
-    pub fn unseen_deadline(&self, entry: &Entry, effect: &Effect) -> Option<Unseen> {
+    pub fn unseen_deadline(&self, entry: &Entry, at: usize, effect: &Effect) -> Option<Unseen> {
         let last = self.current().filter(|last| !last.is_within(entry.origin, &entry.seen))?;
         let End::At(deadline) = last.end else { return None };
-        let is_alive = effect.head.probe == -1 || found(effect).is_some() || entry.micros / 1000 < deadline;
-        (is_alive && effect.head.probe != UNPROBED && effect.may_create() && Rule::Life.holds()).then_some(Unseen {
+        let begins_life = |one: &Effect| one.head.probe == ABSENT && deadline <= entry.micros / 1000;
+        // These lives do not have the earlier effects of the update's own entry yet.
+        let replaces = |one: Effect| match one.head.kind {
+            Kind::Flush => true,
+            _ if one.key != effect.key => false,
+            Kind::Overwrite | Kind::Deadline => last.stamp < entry.stamp(),
+            _ => begins_life(&one),
+        };
+        let is_update = effect.head.probe != UNPROBED && effect.may_create() && !begins_life(effect);
+        (is_update && Rule::Life.holds() && !entry.effects().take(at).any(replaces)).then_some(Unseen {
             deadline,
             origin: last.origin,
             number: last.number,

@@ -117,7 +117,7 @@ impl Replica {
         // Entries that are concurrent with this one were dropped.
         let is_unmergeable = !entry.seen.includes(self.store.floor());
         let mut copies = Vec::new();
-        for effect in entry.effects() {
+        for (at, effect) in entry.effects().enumerate() {
             match effect.head.kind {
                 _ if !concerns(entry, &effect, cx) => {}
                 kind if kind != Kind::Message && !is_served(&effect, cx) => cx.counts.effects_failed += 1,
@@ -141,7 +141,7 @@ impl Replica {
                     let is_complete = !is_concurrent && !is_unmergeable && (kind == Kind::Overwrite || is_creation);
                     let needs_deadline =
                         is_concurrent && kind != Kind::Overwrite && (is_unmergeable || effect.head.probe < 0);
-                    let unseen = needs_deadline.then(|| self.unseen_deadline(entry, &effect, &reached)).flatten();
+                    let unseen = needs_deadline.then(|| self.unseen_deadline((entry, at, &effect), &reached)).flatten();
                     let mut merged = match is_concurrent {
                         true => self.window.merge(entry, effect, cx.wall_micros / 1000),
                         false => Merged::unopposed(entry, effect),
@@ -166,10 +166,10 @@ impl Replica {
         }
     }
 
-    fn unseen_deadline(&mut self, entry: &Entry, effect: &Effect, reached: &Vector) -> Option<u64> {
+    fn unseen_deadline(&mut self, update: (&Entry, usize, &Effect), reached: &Vector) -> Option<u64> {
         let Replica { window, store, election, .. } = self;
         let get = |origin, number| election.entry(store, origin, number).map(|entry| &**entry);
-        window.unseen_deadline((entry, effect), (store.floor(), reached), get)
+        window.unseen_deadline(update, (store.floor(), reached), get)
     }
 
     /// A flush overwrites every key, so the effects with later stamps are executed again.
