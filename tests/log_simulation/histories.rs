@@ -248,3 +248,19 @@ fn a_flush_of_all_markers_repeats_no_write() {
         assert!(allowed.contains(&&value[..]), "{value} after {reply:?}");
     }
 }
+
+#[test]
+fn the_datastore_of_another_cluster_is_set_aside_and_changes_no_replica() {
+    let mut other = World::new(fastrand::Rng::with_seed(2), &[3]);
+    other.run(4000);
+    ask(&mut other, 0, 0, "INCRBY count 5000;SET foreign 1");
+    let mut world = cluster(&[3], false);
+    ask(&mut world, 0, 0, "INCRBY count 5");
+    stop(&mut world, 2);
+    world.restore(2, &other.snapshot(0), Restored::Datastore);
+    world.start(2);
+    world.run(6000);
+    assert_eq!(values(&mut world, "count"), ["5", "5", "5000"]);
+    assert!(!status(&world, 2).diverged_from.is_empty() && world.rebuild(2));
+    assert_eq!((keys(&mut world), values(&mut world, "count")), (vec!["count".to_owned()], vec!["5".to_owned(); 3]));
+}

@@ -1,7 +1,5 @@
 //! The events on a host that bypass its node: evictions, flushes, restarts of the datastore, and restored snapshots.
 
-#![allow(dead_code, reason = "a schedule may leave out an event")]
-
 use dynomite_log::Writer;
 use dynomite_protocol::Database;
 

@@ -60,6 +60,14 @@ impl Losses {
         self.episodes.iter().flat_map(|episode| &episode.losses).any(|loss| loss.at >= since)
     }
 
+    /// Returns true if a host of the last episode has gone back to older data, and has lost its log at a later time. It lacks
+    /// entries that the others may have dropped, and its writes in between are in no log.
+    pub fn has_lost_log_after_data(&self) -> bool {
+        let losses = || self.episodes.last().into_iter().flat_map(|episode| &episode.losses);
+        let follows = |first: &Loss| losses().any(|one| one.rack == first.rack && one.at > first.at && one.lost.log);
+        losses().any(|first| first.lost.data && first.lost.log && follows(first))
+    }
+
     /// Returns the number of racks that have lost state in the last episode.
     pub fn racks_of_episode(&self) -> usize {
         self.episodes.last().map_or(0, Episode::racks)

@@ -214,7 +214,8 @@ impl Run {
             }
             // Each side needs writes that no log has any more.
             let has_had = |fault| self.injected.iter().any(|one| one.fault == fault);
-            let causes = self.losses.racks_of_episode() + usize::from(self.features.has(Feature::Overflow));
+            let has_gap = self.features.has(Feature::Overflow) || self.losses.has_lost_log_after_data();
+            let causes = self.losses.racks_of_episode() + usize::from(has_gap);
             if causes < 2 && !has_had(Fault::RemoveRunning) && !has_had(Fault::FlushMarker) {
                 return Err(self.stuck(&format!("node {at} has diverged, although its log has all that it lacks")));
             }

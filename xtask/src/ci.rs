@@ -49,6 +49,8 @@ const WAITING: &[&[&str]] = &[
 const SIMULATIONS: &[&[&str]] = &[
     &["sim", "--seeds", "15", "--commit-seeds", "15"],
     &["sim", "--changes", "--seeds", "40", "--commit-seeds", "10"],
+    &["sim", "--modes", "--seeds", "30"],
+    &["sim", "--modes", "--planted", "--seeds", "200"],
     &["sim", "log", "--narrow", "--seeds", "300"],
     &["sim", "log", "--narrow", "--changes", "--seeds", "100"],
     &["sim", "log", "--narrow", "--databases", "--changes", "--seeds", "40"],

@@ -59,7 +59,6 @@ pub enum Policy {
     #[default]
     NoEviction,
     /// Those with a deadline.
-    #[allow(dead_code, reason = "a schedule may leave out a policy")]
     Volatile,
     AllKeys,
 }
