@@ -43,12 +43,14 @@ impl World {
     }
 
     /// The datastore restarts with all its keys.
+    #[cfg(test)]
     pub fn restart_datastore(&mut self, at: usize) {
         self.disconnect(at);
         self.replace_datastore(at, self.nodes[at].datastore.save());
     }
 
     /// The datastore restarts with the keys that it had one to two seconds ago.
+    #[cfg(test)]
     pub fn roll_back_datastore(&mut self, at: usize) {
         self.disconnect(at);
         let saved = self.nodes[at].saves.pop_back().unwrap_or_default();
@@ -56,6 +58,7 @@ impl World {
     }
 
     /// The datastore restarts without keys.
+    #[cfg(test)]
     pub fn empty_datastore(&mut self, at: usize) {
         self.disconnect(at);
         let empty = Datastore::new(self.random.u64(..));
@@ -76,6 +79,7 @@ impl World {
     }
 
     /// Evicts up to `count` random keys. Returns the names of the clients' keys among them.
+    #[cfg(test)]
     pub fn evict(&mut self, at: usize, count: usize) -> Vec<String> {
         let mut keys = self.evictable(at);
         self.random.shuffle(&mut keys);
@@ -94,6 +98,7 @@ impl World {
     }
 
     /// Evicts the markers of all shards. Returns false if there are none, or the policy keeps them.
+    #[cfg(test)]
     pub fn evict_marker(&mut self, at: usize) -> bool {
         let [markers, _] = dynomite_log::Settings::default().own_keys();
         self.evict_where(at, |database, key| database == OWN_DATABASE && key == markers.as_bytes())

@@ -59,6 +59,7 @@ pub enum Policy {
     #[default]
     NoEviction,
     /// Those with a deadline.
+    #[cfg(test)]
     Volatile,
     AllKeys,
 }
@@ -241,6 +242,7 @@ impl Datastore {
             (b"INFO", [section]) if is(section, "memory") => {
                 let (limit, policy) = match self.policy {
                     Policy::NoEviction => (0, "noeviction"),
+                    #[cfg(test)]
                     Policy::Volatile => (1 << 30, "volatile-lru"),
                     Policy::AllKeys => (1 << 30, "allkeys-lru"),
                 };

@@ -181,7 +181,7 @@ impl DirtyKeys {
             table.raise(&key, trouble, true, now);
             table.change(&key, |dirty| dirty.extended_to = extended_to);
             // The files do not say whether the key was written.
-            table.on_own_write(&key);
+            table.change(&key, |dirty| dirty.is_written = dirty.is_wanted());
             table.on_effect(&key);
             table.refused.extend(is_refused.then_some(key));
         }
@@ -305,9 +305,13 @@ impl DirtyKeys {
         }
     }
 
-    /// Returns true if the value that this replica has written to is known to be wrong.
-    pub fn on_own_write(&mut self, key: &[u8]) -> bool {
-        self.keys.get_mut(key).filter(|dirty| dirty.is_wanted()).map(|dirty| dirty.is_written = true).is_some()
+    /// This replica writes a key, and has found this `probe`. Returns false if the effect must not carry the probe: a value that
+    /// is known to be wrong must not make other replicas doubt theirs. A deadline that the log has set is right all the same,
+    /// and the others need it to end the update's life.
+    pub fn on_own_write(&mut self, key: &[u8], probe: i64) -> bool {
+        let Some(dirty) = self.keys.get_mut(key).filter(|dirty| dirty.is_wanted()) else { return true };
+        dirty.is_written = true;
+        probe >= 0 && dirty.trouble == Trouble::Lacks && dirty.source.is_none() && !self.refused.contains(key)
     }
 
     /// The datastore gets an effect of another replica.

@@ -149,11 +149,8 @@ impl History {
             let mut later = self.later(stamp, |later| Some(later.clone()));
             merged.differs = has_expired && !later.is_empty();
             later.retain(|later| !(effect.is_deletion() && life::has_ended(later, now)));
-            // The overwrite's own deadline may have passed, and then the first of these updates creates the key.
-            merged.ends_at = effect
-                .head
-                .deadline
-                .filter(|deadline| !later.is_empty() && self.lives.continue_until(*deadline, &later));
+            // A deadline may have passed, and then the next of these updates creates the key.
+            merged.ends_at = self.lives.deadline_after(effect.head.deadline, &later);
             merged.effects.push(effect);
             merged.effects.extend(later);
             return merged;
@@ -299,19 +296,20 @@ impl Window {
         merged
     }
 
-    /// Returns the deadline that an entry which the update has not seen has given to its life. The update is effect `at` of its entry. `applied` and `get` are as for
-    /// `cover`, and the entries of `floor` are dropped.
+    /// Returns the deadline at which effect `at` of an entry ends, if a concurrent entry has changed the key's deadline.
+    /// `applied` and `get` are as for `cover`, and the entries of `floor` are dropped.
     pub fn unseen_deadline<'a>(
         &mut self,
         (entry, at, effect): (&Entry, usize, &Effect),
         (floor, applied): (&Vector, &Vector),
         get: impl Fn(Origin, u64) -> Option<&'a Entry>,
     ) -> Option<u64> {
-        let find = |window: &Window| window.keys.get(&effect.key[..])?.lives.unseen_deadline(entry, at, effect);
-        let setter = find(self).and_then(|unseen| get(unseen.origin, unseen.number))?;
-        // Every effect with a later stamp than that of the deadline is among those that its entry has not seen.
-        setter.seen.includes(floor).then(|| self.cover(&setter.seen, applied, get))?;
-        find(self).filter(|_| self.flushed(effect) == Stamp::default()).map(|unseen| unseen.deadline)
+        let (origin, number) = self.keys.get(&effect.key[..])?.lives.unseen_change(entry, effect)?;
+        // Every later change of the deadline is among the entries that this one has not seen.
+        let changer = get(origin, number).filter(|changer| changer.seen.includes(floor))?;
+        self.cover(&changer.seen, applied, get);
+        let deadline = self.keys.get(&effect.key[..])?.lives.last_deadline(entry, at, effect);
+        deadline.filter(|_| self.flushed(effect) == Stamp::default())
     }
 
     /// Forgets the histories from time to time. Building them again takes a small part of that time.

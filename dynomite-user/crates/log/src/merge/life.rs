@@ -32,20 +32,14 @@ impl Change {
     }
 }
 
-/// The deadline that a concurrent entry has given to the life of an update.
-#[derive(Clone, Copy)]
-pub struct Unseen {
-    pub deadline: u64,
-    pub origin: Origin,
-    pub number: u64,
-}
-
 /// The lives of one key, as far as its applied effects show them.
 #[derive(Clone, Default)]
 pub struct Lives {
     last: Option<Change>,
     /// The last update that has found no key: its stamp, its origin, and the entries that it has seen.
     creation: Option<Box<(Stamp, Origin, Vector)>>,
+    /// When an update without a probe has last run, in milliseconds. It may have found no key.
+    unprobed_at: u64,
     /// When a deadline was first changed, in milliseconds.
     extended_at: Option<u64>,
 }
@@ -72,6 +66,9 @@ impl Lives {
             Kind::Overwrite if effect.is_deletion() => End::Deleted,
             Kind::Overwrite | Kind::Deadline => effect.head.deadline.map_or(End::Never, End::At),
             _ => {
+                if effect.head.probe == UNPROBED && effect.may_create() {
+                    self.unprobed_at = self.unprobed_at.max(millis);
+                }
                 let is_last = self.creation.as_ref().is_none_or(|creation| creation.0 <= stamp);
                 if effect.head.probe == ABSENT && effect.may_create() && is_last {
                     self.creation = Some(Box::new((stamp, entry.origin, entry.seen.clone())));
@@ -109,12 +106,15 @@ impl Lives {
         self.current().is_some_and(|last| last.end == End::Never)
     }
 
-    /// Returns true if these effects, which follow a concurrent deadline, neither change it nor begin a new life.
-    pub fn continue_until(&self, deadline: u64, effects: &[Effect]) -> bool {
-        let continues = |effect: &Effect| {
-            effect.head.kind != Kind::Deadline && (effect.head.probe != ABSENT || self.created_at() < deadline)
+    /// Returns the deadline that the key has after a concurrent overwrite with this one, and after these effects.
+    pub fn deadline_after(&self, overwrite: Option<u64>, effects: &[Effect]) -> Option<u64> {
+        let next = |deadline: Option<u64>, effect: &Effect| match (effect.head.kind, effect.head.probe) {
+            (Kind::Deadline, _) => effect.head.deadline,
+            (_, ABSENT) => deadline.filter(|deadline| self.created_at() < *deadline),
+            (_, UNPROBED) => deadline.filter(|deadline| self.unprobed_at < *deadline),
+            _ => deadline,
         };
-        effects.iter().all(continues) && Rule::Life.holds()
+        effects.iter().fold(overwrite, next).filter(|_| effects.iter().any(Effect::may_create) && Rule::Life.holds())
     }
 
     /// Returns true if the key was created again after the deadline that this effect has found.
@@ -147,12 +147,18 @@ impl Lives {
         }
     }
 
-    /// Returns the concurrent deadline that ends an update's life. It counts only if these lives have every effect that the
-    /// deadline's entry has not seen, because one of those may have removed it.
-    pub fn unseen_deadline(&self, entry: &Entry, at: usize, effect: &Effect) -> Option<Unseen> {
+    /// Returns the entry that has last changed the deadline, if the update has not seen it and a deadline is at stake.
+    pub fn unseen_change(&self, entry: &Entry, effect: &Effect) -> Option<(Origin, u64)> {
         let last = self.current().filter(|last| !last.is_within(entry.origin, &entry.seen))?;
+        (matches!(last.end, End::At(_)) || found(effect).is_some()).then_some((last.origin, last.number))
+    }
+
+    /// Returns the deadline at which effect `at` of an entry ends. These lives must have the last change of the deadline.
+    pub fn last_deadline(&self, entry: &Entry, at: usize, effect: &Effect) -> Option<u64> {
+        let last =
+            self.current().filter(|last| found(effect).is_some() || !last.is_within(entry.origin, &entry.seen))?;
         let End::At(deadline) = last.end else { return None };
-        let begins_life = |one: &Effect| one.head.probe == ABSENT && deadline <= entry.micros / 1000;
+        let begins_life = |one: &Effect| matches!(one.head.probe, ABSENT | UNPROBED) && deadline <= entry.micros / 1000;
         // These lives do not have the earlier effects of the update's own entry yet.
         let replaces = |one: Effect| match one.head.kind {
             Kind::Flush => true,
@@ -160,11 +166,7 @@ impl Lives {
             Kind::Overwrite | Kind::Deadline => last.stamp < entry.stamp(),
             _ => begins_life(&one),
         };
-        let is_update = effect.head.probe != UNPROBED && effect.may_create() && !begins_life(effect);
-        (is_update && Rule::Life.holds() && !entry.effects().take(at).any(replaces)).then_some(Unseen {
-            deadline,
-            origin: last.origin,
-            number: last.number,
-        })
+        let is_update = effect.may_create() && !begins_life(effect) && self.unprobed_at < deadline;
+        (is_update && Rule::Life.holds() && !entry.effects().take(at).any(replaces)).then_some(deadline)
     }
 }

@@ -139,15 +139,14 @@ impl Replica {
                     let meets_unlogged = self.identity.may_have_newer(&key);
                     let is_creation = effect.head.probe == ABSENT && kind != Kind::FieldProbe && !meets_unlogged;
                     let is_complete = !is_concurrent && !is_unmergeable && (kind == Kind::Overwrite || is_creation);
-                    let needs_deadline =
-                        is_concurrent && kind != Kind::Overwrite && (is_unmergeable || effect.head.probe < 0);
+                    let needs_deadline = is_concurrent && effect.may_create();
                     let unseen = needs_deadline.then(|| self.unseen_deadline((entry, at, &effect), &reached)).flatten();
                     let mut merged = match is_concurrent {
                         true => self.window.merge(entry, effect, cx.wall_micros / 1000),
                         false => Merged::unopposed(entry, effect),
                     };
                     // A dropped entry may have removed the deadline.
-                    merged.ends_at = merged.ends_at.filter(|_| !is_unmergeable).or(unseen);
+                    merged.ends_at = unseen.or(merged.ends_at.filter(|_| !is_unmergeable));
                     cx.counts.conflicts += u64::from(merged.setting.is_concurrent);
                     // The datastore has writes that the origin has not seen, and whose entries are gone.
                     merged.setting.is_concurrent |= is_unmergeable || meets_unlogged;
@@ -169,6 +168,7 @@ impl Replica {
     fn unseen_deadline(&mut self, update: (&Entry, usize, &Effect), reached: &Vector) -> Option<u64> {
         let Replica { window, store, election, .. } = self;
         let get = |origin, number| election.entry(store, origin, number).map(|entry| &**entry);
+        window.cover(&update.0.seen, reached, get);
         window.unseen_deadline(update, (store.floor(), reached), get)
     }
 
@@ -353,7 +353,13 @@ impl Replica {
             contained[&key].iter().for_each(|(entry, effect)| history.add(entry, effect));
             let mut sequence = Vec::new();
             for (entry, effect) in missing.iter().filter(|(_, effect)| effect.head.kind != Kind::Image) {
-                sequence.push(history.merge(entry, effect.clone(), cx.wall_micros / 1000));
+                let mut merged = history.merge(entry, effect.clone(), cx.wall_micros / 1000);
+                if effect.may_create() {
+                    // The entry is applied, so the window gets its other effects, too.
+                    let unseen = self.unseen_deadline((entry, 0, effect), &self.reached(&flight.applied));
+                    merged.ends_at = unseen.or(merged.ends_at);
+                }
+                sequence.push(merged);
                 history.add(entry, effect);
             }
             sequence.retain(|_| Rule::ImageReplay.holds());

@@ -7,7 +7,6 @@ use smallvec::SmallVec;
 use super::Replica;
 use crate::batch::{Batch, Frames};
 use crate::context::Context;
-use crate::dirty::DirtyKey;
 use crate::effect::forms::{After, Execution, Form, is_repeated_change, write_value};
 use crate::effect::{ABSENT, Head, Kind, UNPROBED, Value, consumers, fields, integer};
 use crate::message::Trouble;
@@ -101,13 +100,8 @@ impl Replica {
         }
         let mut probes = SmallVec::new();
         for key in form.probes().then(|| request.keys()).into_iter().flatten() {
-            // A value that is known to be wrong must not make other replicas doubt theirs. An evicted key that has a deadline
-            // again has got it from the log.
-            let probe = integer(replies.take_one()).filter(|probe| {
-                let name = database.name(key);
-                !self.dirty.on_own_write(&name)
-                    || *probe >= 0 && self.dirty.get(&name).is_some_and(DirtyKey::may_be_evicted)
-            });
+            let probe =
+                integer(replies.take_one()).filter(|probe| self.dirty.on_own_write(&database.name(key), *probe));
             probes.push((key, probe.unwrap_or(UNPROBED)));
         }
         let take_numbers = |replies: &mut Frames<'_>, has_fields: bool| match has_fields {
