@@ -30,18 +30,11 @@ pub struct Evidence<'a> {
 
 pub const KNOWN: &[Known] = &[
     Known {
-        name: "update of a dirty key outlives its deadline",
-        description: "The effects on a key that may have been evicted have no probe, so a late update creates the key again.",
-        kinds: &[Kind::Value],
-        applies: |evidence| evidence.has(Feature::Eviction) && evidence.passes(Leniency::LateUpdates),
-        example: Some((&[Feature::ShortDeadlines, Feature::Eviction], &[Fault::DatastoreRefuses], 75)),
-    },
-    Known {
         name: "update at a source without a log outlives its deadline",
         description: "A replica applies entries that it cannot merge without their deadlines, and the others are rebuilt from it.",
         kinds: &[Kind::Value],
         applies: |evidence| evidence.run.losses.has_lost_logs() && evidence.passes(Leniency::LateUpdates),
-        example: Some((&[Feature::ShortDeadlines, Feature::SlowDatastores, Feature::NoDirectory], &[], 428)),
+        example: Some((&[Feature::ShortDeadlines, Feature::SlowDatastores, Feature::NoDirectory], &[], 727)),
     },
     Known {
         name: "new cluster lets a request overtake a write",
@@ -52,7 +45,7 @@ pub const KNOWN: &[Known] = &[
     },
     Known {
         name: "dirty key waits for a broken replica",
-        description: "A leader that may lack a key waits two seconds for a replica that cannot answer.",
+        description: "A leader that may lack a key waits up to two seconds for a replica that has just failed.",
         kinds: &[Kind::Progress],
         applies: |evidence| evidence.waits_for_copy(),
         example: Some((&[Feature::Eviction, Feature::BrokenMinority], &[Fault::Reconnect], 0)),

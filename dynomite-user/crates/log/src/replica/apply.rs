@@ -111,9 +111,7 @@ impl Replica {
 
     fn plan_entry(&mut self, entry: &Arc<Entry>, flight: &mut Flight, cx: &mut Context) {
         let reached = self.reached(&flight.applied);
-        let Replica { window, store, election, .. } = self;
-        let get = |origin, number| election.entry(store, origin, number).map(|entry| &**entry);
-        let is_concurrent = window.cover(&entry.seen, &reached, get);
+        let is_concurrent = self.cover(entry, &reached);
         // Entries that are concurrent with this one were dropped.
         let is_unmergeable = !entry.seen.includes(self.store.floor());
         let mut copies = Vec::new();
@@ -165,10 +163,15 @@ impl Replica {
         }
     }
 
+    /// Adds the applied entries that this one has not seen to the window. Returns false if there are none.
+    fn cover(&mut self, entry: &Entry, reached: &Vector) -> bool {
+        let Replica { window, store, election, .. } = self;
+        window.cover(&entry.seen, reached, |origin, number| election.entry(store, origin, number).map(|entry| &**entry))
+    }
+
     fn unseen_deadline(&mut self, update: (&Entry, usize, &Effect), reached: &Vector) -> Option<u64> {
         let Replica { window, store, election, .. } = self;
         let get = |origin, number| election.entry(store, origin, number).map(|entry| &**entry);
-        window.cover(&update.0.seen, reached, get);
         window.unseen_deadline(update, (store.floor(), reached), get)
     }
 
@@ -271,7 +274,7 @@ impl Replica {
         flight.steps.push(Step::Effect { key: key.clone(), is_concurrent: setting.is_concurrent, overwrites });
     }
 
-    /// Without eviction, a key that has no deadline differs from the origin's only after a concurrent write or with a dirty.
+    /// Without eviction, a key that has no deadline differs from the origin's only after a concurrent write, or if it is dirty.
     fn needs_probe(&self, effect: &Effect, setting: Setting) -> bool {
         let is_certain = || {
             self.phase.is_whole()
@@ -329,7 +332,8 @@ impl Replica {
         flight: &mut Flight,
         cx: &mut Context,
     ) {
-        let missing = self.effects_by_key(taken, &self.reached(&flight.applied), &copies);
+        let reached = self.reached(&flight.applied);
+        let missing = self.effects_by_key(taken, &reached, &copies);
         let mut common = taken.clone();
         missing.values().flatten().for_each(|(entry, _)| common.meet(&entry.seen));
         let contained = self.effects_by_key(&common, taken, &copies);
@@ -354,10 +358,9 @@ impl Replica {
             let mut sequence = Vec::new();
             for (entry, effect) in missing.iter().filter(|(_, effect)| effect.head.kind != Kind::Image) {
                 let mut merged = history.merge(entry, effect.clone(), cx.wall_micros / 1000);
-                if effect.may_create() {
-                    // The entry is applied, so the window gets its other effects, too.
-                    let unseen = self.unseen_deadline((entry, 0, effect), &self.reached(&flight.applied));
-                    merged.ends_at = unseen.or(merged.ends_at);
+                // The entry is applied, so the window gets its other effects, too.
+                if effect.may_create() && self.cover(entry, &reached) {
+                    merged.ends_at = self.unseen_deadline((entry, 0, effect), &reached).or(merged.ends_at);
                 }
                 sequence.push(merged);
                 history.add(entry, effect);
