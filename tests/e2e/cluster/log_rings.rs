@@ -209,6 +209,8 @@ fn racks_that_shrink_to_one_node_keep_their_shards() {
     let _leaving = cluster.members.pop();
     let has_all = |member: &Member| state(&member.node) == "ready" && member.node.stat("shards") == 2;
     until("the neighbour has both shards", || cluster.members.iter().all(has_all));
+    // The keys were written at `dc_one`, so they may still be on their way to this rack.
+    assert_eq!(until_placed(&cluster), 200);
     let ask = |words: &[&str]| {
         cluster.client(1).call(words.iter().map(|word| (*word).to_owned()).chain((0..200).map(|key| format!("k{key}"))))
     };
