@@ -37,6 +37,13 @@ pub const KNOWN: &[Known] = &[
         example: Some((&[Feature::ShortDeadlines, Feature::SlowDatastores, Feature::NoDirectory], &[], 727)),
     },
     Known {
+        name: "key is evicted between its touch and its write",
+        description: "The leader touches a key in one batch, and decides in the next one. A policy that evicts at random can act between.",
+        kinds: &[Kind::Value],
+        applies: |evidence| evidence.is_evicted_during_write(),
+        example: Some((&[Feature::BrokenMinority, Feature::ShortDeadlines, Feature::Eviction], &[], 75)),
+    },
+    Known {
         name: "new cluster lets a request overtake a write",
         description: "A new cluster uses the oldest version at first, in which a forwarded call does not name the writes before it.",
         kinds: &[Kind::Value],
@@ -136,6 +143,15 @@ impl Evidence<'_> {
     fn is_early_own_key(&self) -> bool {
         self.key.is_some_and(|case| {
             case.key.rules == Rules::OwnWrites && case.key.history[0].began < 4000 && case.follows_conflict_rules()
+        })
+    }
+
+    /// Returns true if the replicas agree, and the key was evicted while a quorum request was in progress.
+    fn is_evicted_during_write(&self) -> bool {
+        self.key.is_some_and(|case| {
+            let spans = |at: u64, one: &Request| one.level >= Level::Quorum && (one.began..=one.ended()).contains(&at);
+            case.is_equal()
+                && case.key.eviction.is_some_and(|(_, at)| case.key.history.iter().any(|one| spans(at, one)))
         })
     }
 

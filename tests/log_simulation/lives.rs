@@ -95,3 +95,19 @@ fn a_key_that_is_created_again_during_an_extension_keeps_its_older_content() {
         assert_eq!((keys(&mut world).len(), values(&mut world, "k")), (1, vec!["111".to_owned(); 3]), "{late}");
     }
 }
+
+#[test]
+fn a_late_deadline_does_not_end_the_next_life() {
+    let [right, wrong] = with_and_without(Rule::Life, || {
+        // The first node has the first turn to log an image.
+        let mut world = cluster(&[3], false);
+        isolate(&mut world, 0);
+        world.run(2000);
+        ask(&mut world, 1, 1, "INCRBY k 1;PEXPIRE k 100");
+        assert_eq!(ask(&mut world, 0, 0, "INCRBY k 10"), ":10\r\n");
+        world.cuts.clear();
+        (keys(&mut world).len(), values(&mut world, "k"))
+    });
+    assert_eq!(right, (1, vec!["10".to_owned(); 3]));
+    assert_ne!(wrong, right);
+}

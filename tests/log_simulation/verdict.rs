@@ -209,7 +209,7 @@ fn may_be_extended_late(history: &[Request]) -> bool {
 }
 
 impl KeyCase<'_> {
-    fn is_equal(&self) -> bool {
+    pub fn is_equal(&self) -> bool {
         self.replicas.windows(2).all(|pair| (&pair[0].outcome, &pair[0].stream) == (&pair[1].outcome, &pair[1].stream))
     }
 

@@ -129,9 +129,12 @@ impl Lives {
         effect.head.kind != Kind::Deadline && (self.is_reborn(effect) && !is_extended || is_deleted)
     }
 
-    /// Returns true if an extension comes after the key has expired here and was created again. The older content is gone here.
+    /// Returns true if a change of the deadline leaves this replica without content that others have. Either an extension comes
+    /// after the key has expired here and was created again, or a deadline of an earlier life ends the present one.
     pub fn has_missed(&self, effect: &Effect) -> bool {
-        effect.head.kind == Kind::Deadline && self.is_reborn(effect)
+        let ends_next_life =
+            effect.head.deadline.is_some_and(|deadline| deadline <= self.created_at()) && Rule::Life.holds();
+        effect.head.kind == Kind::Deadline && (self.is_reborn(effect) || ends_next_life)
     }
 
     /// Returns the deadline at which an update with this stamp ends. `None`: the key may have none.
