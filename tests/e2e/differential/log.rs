@@ -113,3 +113,17 @@ fn a_count_that_one_replica_has_cached_changes_no_result() {
     cluster.until_equal();
     assert_eq!(counts("p"), [Some(5); 3]);
 }
+
+#[test]
+fn a_script_with_a_wrong_number_of_keys_is_not_loaded() {
+    let Some(cluster) = Cluster::start(Shape::log(1, 3, 1)) else { return };
+    let mut client = cluster.client(cluster.until_led());
+    let digest = client.call(["SCRIPT", "LOAD", "return 7"]).text();
+    assert_eq!(client.ask("SCRIPT FLUSH").text(), "OK");
+    for count in ["many", "-1", "2"] {
+        assert!(client.call(["EVAL", "return 7", count, "key"]).is_error(), "{count}");
+        assert!(client.call(["EVALSHA", &digest, "1", "key"]).text().contains("NOSCRIPT"), "{count}");
+    }
+    assert_eq!(client.call(["EVAL", "return 7", "1", "key"]).integer(), Some(7));
+    assert_eq!(client.call(["EVALSHA", &digest, "1", "key"]).integer(), Some(7));
+}

@@ -440,8 +440,11 @@ fn plan_script(
     cx: &mut Context,
 ) -> Planned {
     let (mut words, is_resp3): (Vec<&[u8]>, _) = (request.arguments().collect(), call.is_resp3);
+    let keys = words.get(2).and_then(|keys| str::from_utf8(keys).ok()?.parse::<usize>().ok());
+    let has_keys = keys.is_some_and(|keys| keys <= words.len() - 3);
     let digest = match request.command.script {
-        ScriptUse::Text => Some(cx.recorder.remember(words[1])),
+        // The datastore refuses a wrong number of keys before it compiles the script.
+        ScriptUse::Text => has_keys.then(|| cx.recorder.remember(words[1])),
         ScriptUse::Digest => Sha::try_from(words[1].to_ascii_lowercase()).ok(),
         _ => None,
     };
@@ -464,12 +467,12 @@ fn plan_script(
         }
         // The datastore checks the arguments, and must not find the script without the recorder.
         (None, Some(_)) => vec![b'0'; size_of::<Sha>()],
+        _ if request.command.script == ScriptUse::Text => cx.recorder.wrap_script(words[1]),
         _ => words[1].to_vec(),
     };
     words[1] = &wrapped;
     // The hidden arguments must not stand in for missing keys.
-    let keys = words.get(2).and_then(|keys| str::from_utf8(keys).ok()?.parse::<usize>().ok());
-    if keys.is_some_and(|keys| keys <= words.len() - 3) {
+    if has_keys {
         words.extend(hidden.iter().map(Vec::as_slice));
     }
     if is_resp3 {
