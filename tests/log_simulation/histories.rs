@@ -65,7 +65,7 @@ fn write(world: &mut World, at: usize, client: usize, prefix: &str, count: usize
 }
 
 /// Writes more than the log holds, to one key.
-fn overflow(world: &mut World, at: usize) {
+pub fn overflow(world: &mut World, at: usize) {
     for _ in 0..4 {
         assert_eq!(ask(world, at, 8, &format!("SET filler {}", "x".repeat(400_000))), "+OK\r\n");
         world.run(2200);

@@ -6,7 +6,7 @@
 use crate::cost::Cause;
 use crate::faults::Fault;
 use crate::features::Feature;
-use crate::model::{Leniency, Level, Request, Rules};
+use crate::model::{Level, Request, Rules};
 use crate::progress::Attempt;
 use crate::schedule::{FIRST_WITH_CHANGES, Run, WITH_DATABASES};
 use crate::verdict::{KeyCase, Kind};
@@ -30,13 +30,6 @@ pub struct Evidence<'a> {
 
 pub const KNOWN: &[Known] = &[
     Known {
-        name: "update at a source without a log outlives its deadline",
-        description: "A replica applies entries that it cannot merge without their deadlines, and the others are rebuilt from it.",
-        kinds: &[Kind::Value],
-        applies: |evidence| evidence.run.losses.has_lost_logs() && evidence.passes(Leniency::LateUpdates),
-        example: Some((&[Feature::ShortDeadlines, Feature::SlowDatastores, Feature::NoDirectory], &[], 727)),
-    },
-    Known {
         name: "key is evicted between its touch and its write",
         description: "The leader touches a key in one batch, and decides in the next one. A policy that evicts at random can act between.",
         kinds: &[Kind::Value],
@@ -49,13 +42,6 @@ pub const KNOWN: &[Known] = &[
         kinds: &[Kind::Value],
         applies: |evidence| evidence.is_early_own_key(),
         example: Some((&[Feature::EachQuorum, Feature::OwnKeys], &[], FIRST_WITH_CHANGES + WITH_DATABASES + 11)),
-    },
-    Known {
-        name: "dirty key waits for a broken replica",
-        description: "A leader that may lack a key waits up to two seconds for a replica that has just failed.",
-        kinds: &[Kind::Progress],
-        applies: |evidence| evidence.waits_for_copy(),
-        example: Some((&[Feature::Eviction, Feature::BrokenMinority], &[Fault::Reconnect], 0)),
     },
     Known {
         name: "earlier write wins after an overflow",
@@ -126,19 +112,6 @@ impl Evidence<'_> {
         self.attempt.is_some_and(|attempt| attempt.error.as_ref().is_none_or(|error| error.contains(text)))
     }
 
-    /// Returns true for a slow reply at a quorum level while a node is broken, if the key may have expired or been evicted.
-    fn waits_for_copy(&self) -> bool {
-        self.attempt.is_some_and(|attempt| {
-            let key = self.run.workload.as_ref().zip(attempt.key).map(|(workload, key)| &workload.keys[key]);
-            let has_deadline = key.is_some_and(|key| key.history.iter().any(Request::has_deadline));
-            attempt.error.is_none()
-                && attempt.level >= Level::Quorum
-                && attempt.ended - attempt.began < 2500
-                && (has_deadline || self.has(Feature::Eviction))
-                && self.run.timeline.explains(attempt, true)
-        })
-    }
-
     /// Returns true for a connection's own key of the first seconds whose final value is right, so that only a reply is wrong.
     fn is_early_own_key(&self) -> bool {
         self.key.is_some_and(|case| {
@@ -169,10 +142,5 @@ impl Evidence<'_> {
             history.iter().any(|request| request.node != history[0].node)
                 && self.run.timeline.calm_since(last).is_none_or(|since| since > history[0].began)
         })
-    }
-
-    /// Returns true if the model accepts the key by these weaker rules.
-    fn passes(&self, leniency: Leniency) -> bool {
-        self.key.is_some_and(|key| key.is_allowed(leniency))
     }
 }

@@ -4,7 +4,7 @@ use dynomite_log::rules::Rule;
 use dynomite_protocol::resp::encode;
 use dynomite_tests::resp::words;
 
-use crate::histories::{cluster, isolate, values, with_and_without};
+use crate::histories::{cluster, isolate, overflow, values, with_and_without};
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
@@ -110,4 +110,35 @@ fn a_late_deadline_does_not_end_the_next_life() {
     });
     assert_eq!(right, (1, vec!["10".to_owned(); 3]));
     assert_ne!(wrong, right);
+}
+
+#[test]
+fn a_late_push_ends_at_the_later_deadline_of_a_list_that_has_become_empty() {
+    let [right, wrong] = with_and_without(Rule::Life, || {
+        let mut world = cluster(&[3], false);
+        isolate(&mut world, 2);
+        world.run(2000);
+        assert_eq!(ask(&mut world, 2, 2, "RPUSH k a;PEXPIRE k 3000"), ":1\r\n:1\r\n");
+        ask(&mut world, 0, 0, "RPUSH k b;PEXPIRE k 3000;LPOP k");
+        world.cuts.clear();
+        world.run(4000);
+        keys(&mut world).len()
+    });
+    assert_eq!((right, wrong), (0, 1));
+}
+
+#[test]
+fn a_late_update_creates_no_key_and_ends_none_after_an_overflow() {
+    let [right, wrong] = with_and_without(Rule::Life, || {
+        let mut world = cluster(&[3], false);
+        ask(&mut world, 0, 0, "SET ended 1 PX 4000;SET kept 1 PX 4000");
+        isolate(&mut world, 2);
+        ask(&mut world, 0, 0, "PERSIST kept");
+        assert_eq!(ask(&mut world, 2, 2, "INCR ended;INCR kept"), ":2\r\n:2\r\n");
+        overflow(&mut world, 0);
+        world.cuts.clear();
+        keys(&mut world)
+    });
+    assert_eq!(right, ["filler", "kept"]);
+    assert_eq!(wrong, ["ended", "filler", "kept"]);
 }

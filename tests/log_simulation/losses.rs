@@ -73,11 +73,6 @@ impl Losses {
         self.episodes.last().map_or(0, Episode::racks)
     }
 
-    /// Returns true if several racks have lost state in one episode, and a log was among it.
-    pub fn has_lost_logs(&self) -> bool {
-        self.episodes.iter().any(|episode| episode.racks() > 1 && episode.losses.iter().any(|loss| loss.lost.log))
-    }
-
     pub fn is_only_rack(&self, rack: usize) -> bool {
         self.racks.iter().filter(|datacenter| **datacenter == self.racks[rack]).count() == 1
     }
@@ -85,6 +80,17 @@ impl Losses {
     pub fn excuses(&self, request: &Request) -> bool {
         let is_later = |episode: &&Episode| episode.losses.iter().any(|loss| loss.at >= request.began);
         self.episodes.iter().filter(is_later).any(|episode| self.is_lost_in(episode, request))
+    }
+
+    /// Returns true if a majority of the request's datacenter has lost its logs before all replicas had the request.
+    pub fn includes_logs_of(&self, request: &Request) -> bool {
+        let racks = self.racks.iter().filter(|datacenter| **datacenter == request.datacenter).count();
+        self.episodes.iter().filter(|episode| request.ended() >= episode.settled).any(|episode| {
+            let is_near = |loss: &&Loss| loss.datacenter == request.datacenter && loss.lost.log;
+            let near = || episode.losses.iter().filter(is_near);
+            near().any(|loss| loss.at >= request.began)
+                && 2 * near().map(|loss| loss.rack).collect::<BTreeSet<_>>().len() > racks
+        })
     }
 
     fn is_lost_in(&self, episode: &Episode, request: &Request) -> bool {

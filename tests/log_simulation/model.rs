@@ -20,7 +20,6 @@ mod value;
 use std::fmt;
 
 pub use commands::{is_read, is_simple};
-pub use merged::Leniency;
 pub use value::{Type, Value};
 
 /// A shorter time to live has passed when the final values are read, and a longer one has not.
@@ -52,6 +51,8 @@ pub struct Request {
     pub reply: Option<Reply>,
     /// Every replica that has confirmed the request may have lost it.
     pub is_excused: bool,
+    /// Every replica that has confirmed the request may have lost its log, which alone has the stamp.
+    pub may_lose_stamp: bool,
     /// The cluster has had no fault from this time until the reply.
     pub calm_since: Option<u64>,
     /// The replica of the client's rack had a fault, so another one may have answered.
@@ -85,10 +86,10 @@ pub struct Outcome {
 }
 
 /// Returns true if the requests can have got their replies, and can have left this outcome.
-pub fn allows(history: &[Request], rules: Rules, outcome: &Outcome, leniency: Leniency) -> bool {
+pub fn allows(history: &[Request], rules: Rules, outcome: &Outcome) -> bool {
     // A lost write has made the later replies meaningless.
     if rules == Rules::Conflicts || history.iter().any(|request| request.is_excused) {
-        merged::allows(history, outcome, leniency)
+        merged::allows(history, outcome)
     } else {
         single::allows(history, rules, outcome)
     }
@@ -124,10 +125,6 @@ impl Request {
     /// Returns the times to live that the commands name.
     fn times_to_live(&self) -> impl Iterator<Item = u64> {
         self.commands.iter().filter_map(|words| commands::time_to_live(words))
-    }
-
-    pub fn has_deadline(&self) -> bool {
-        self.times_to_live().next().is_some()
     }
 
     /// Returns true if the request may have moved a short deadline into the future, or removed it.

@@ -6,7 +6,7 @@ use std::fmt;
 use crate::cost::{self, Cause};
 use crate::datastore::texts;
 use crate::known::{self, Evidence, KNOWN, Known};
-use crate::model::{self, Leniency, Outcome, Request, Rules, Type, has_short_deadline};
+use crate::model::{self, Outcome, Request, Rules, Type, has_short_deadline};
 use crate::progress::Attempt;
 use crate::schedule::Run;
 use crate::workload::{Key, Workload, wire};
@@ -231,6 +231,7 @@ impl KeyCase<'_> {
         for request in &mut history {
             let ended = request.reply.as_ref().map(|reply| reply.at);
             request.is_excused = losses.excuses(request);
+            request.may_lose_stamp = losses.includes_logs_of(request);
             request.calm_since = ended.and_then(|at| timeline.calm_since(at)).filter(|_| !features.has_delays());
             request.may_fail_over = timeline.may_fail_over(request.node, request.began, request.ended());
         }
@@ -251,18 +252,18 @@ impl KeyCase<'_> {
     }
 
     /// Returns true if the model allows what each rack has.
-    pub fn is_allowed(&self, leniency: Leniency) -> bool {
+    fn is_allowed(&self) -> bool {
         let (history, rules) = self.history();
         self.replicas.iter().enumerate().all(|(at, Replica { outcome, stream, .. })| {
             let is_new = self.replicas[..at].iter().all(|one| one.outcome != *outcome);
-            (!is_new || model::allows(&history, rules, outcome, leniency)) && has_its_ids(stream, &history)
+            (!is_new || model::allows(&history, rules, outcome)) && has_its_ids(stream, &history)
         })
     }
 
     /// Returns true if the final values are right, whatever the replies were.
     pub fn follows_conflict_rules(&self) -> bool {
         let (history, _) = self.history();
-        self.replicas.iter().all(|one| model::allows(&history, Rules::Conflicts, &one.outcome, Leniency::None))
+        self.replicas.iter().all(|one| model::allows(&history, Rules::Conflicts, &one.outcome))
     }
 
     fn judge(&self, verdict: &mut Verdict) {
@@ -271,7 +272,7 @@ impl KeyCase<'_> {
         verdict.counts.keys += 1;
         verdict.counts.writes += writes().count();
         verdict.counts.writes_excused += writes().filter(|request| request.is_excused).count();
-        let kind = match self.is_allowed(Leniency::None) {
+        let kind = match self.is_allowed() {
             false => Kind::Value,
             true if !self.is_equal() && !self.may_differ => Kind::Differing,
             true => return,

@@ -13,14 +13,6 @@ use super::{Deadline, Key, Level, Outcome, Request, Words, has_short_deadline};
 /// Without a fault and on fast links, every replica has applied a write this long after its reply.
 const DELIVERY: u64 = 500;
 
-/// A rule that the model leaves out. It tells a known fault from other ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Leniency {
-    None,
-    /// On a key with a short deadline, an update may be applied in any life, and a deadline may miss the key.
-    LateUpdates,
-}
-
 /// One way in which a request may have been executed.
 #[derive(Clone, Default)]
 struct Execution {
@@ -43,6 +35,8 @@ struct Step<'a> {
     found: Found,
     /// The steps that must come first, as bits.
     before: u64,
+    /// A concurrent change of the deadline may have a later stamp.
+    may_be_replaced: bool,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
@@ -53,12 +47,13 @@ struct State {
     past: u32,
     /// The present life has begun with the expiry of another one.
     follows_expiry: bool,
+    /// The request that has removed the last element, and the deadline that the key had then.
+    emptied: Option<(usize, Deadline)>,
 }
 
 struct Model<'a> {
     history: &'a [Request],
     outcome: Outcome,
-    leniency: Leniency,
     /// For each request the executions that can count.
     executions: Vec<Vec<Execution>>,
     /// The same with those that a replica may have made in vain.
@@ -66,7 +61,7 @@ struct Model<'a> {
     has_short_deadline: bool,
 }
 
-pub fn allows(history: &[Request], outcome: &Outcome, leniency: Leniency) -> bool {
+pub fn allows(history: &[Request], outcome: &Outcome) -> bool {
     let executions = history.iter().map(|request| {
         let mut all = executions_of(request, request.reply.is_some());
         if !request.is_certain() {
@@ -86,7 +81,7 @@ pub fn allows(history: &[Request], outcome: &Outcome, leniency: Leniency) -> boo
     sort_entries(&mut outcome.value);
     let has_short_deadline = has_short_deadline(history);
     let (executions, attempts) = (executions.collect(), attempts.collect());
-    Model { history, outcome, leniency, executions, attempts, has_short_deadline }.chooses(&mut Vec::new())
+    Model { history, outcome, executions, attempts, has_short_deadline }.chooses(&mut Vec::new())
 }
 
 /// The ids order a stream's entries, so the order of the changes does not.
@@ -140,12 +135,16 @@ impl<'a> Model<'a> {
         one.ended() <= other.began && (is_decided_later || is_delivered) || is_shown
     }
 
-    /// A request without a reply has no known stamp: it may reach the other replicas only as a part of a copy.
+    /// A request without a reply has no known stamp: it may reach the other replicas only as a part of a copy. So may
+    /// one that only datastores still have.
     fn has_lower_stamp(&self, earlier: usize, later: usize) -> bool {
         let (one, other) = (&self.history[earlier], &self.history[later]);
-        one.is_certain()
-            && other.is_certain()
+        [one, other].iter().all(|request| request.is_certain() && !request.may_lose_stamp)
             && (one.latest() < other.earliest || one.connection == other.connection && one.ended() <= other.began)
+    }
+
+    fn may_be_concurrent_and_later(&self, one: usize, other: usize) -> bool {
+        one != other && !self.sees(one, other) && !self.sees(other, one) && !self.has_lower_stamp(one, other)
     }
 
     fn found(&self, at: usize, execution: &Execution) -> Found {
@@ -189,7 +188,13 @@ impl<'a> Model<'a> {
         let has_short = self.has_short_deadline;
         for (request, execution) in chosen.iter().enumerate() {
             let found = if has_short { self.found(request, execution) } else { Found { may_create: true, short: 0 } };
-            steps.extend(execution.changes.iter().map(|change| Step { request, change, found, before: 0 }));
+            steps.extend(execution.changes.iter().map(|change| Step {
+                request,
+                change,
+                found,
+                before: 0,
+                may_be_replaced: false,
+            }));
         }
         for at in 0..steps.len() {
             let later = &steps[at];
@@ -200,7 +205,12 @@ impl<'a> Model<'a> {
                         || self.sees(one.request, later.request)
                 }
             };
-            steps[at].before = steps.iter().enumerate().filter(precedes).map(|(number, _)| 1 << number).sum();
+            let replaces = |one: &Step<'_>| {
+                matches!(one.change, Change::Deadline(_))
+                    && self.may_be_concurrent_and_later(one.request, later.request)
+            };
+            let before = steps.iter().enumerate().filter(precedes).map(|(number, _)| 1 << number).sum();
+            (steps[at].may_be_replaced, steps[at].before) = (steps.iter().any(replaces), before);
         }
         steps
     }
@@ -223,17 +233,8 @@ impl<'a> Model<'a> {
     /// Returns a state without the details on which the rest of the search does not depend.
     fn essence(&self, steps: &[Step<'_>], done: u64, state: &State) -> State {
         let rest = || steps.iter().enumerate().filter(|(at, _)| done & 1 << at == 0).map(|(_, step)| step);
-        let relevant = match self.leniency {
-            Leniency::LateUpdates => 0,
-            Leniency::None => rest().fold(0, |all, step| all | step.found.short),
-        };
+        let relevant = rest().fold(0, |all, step| all | step.found.short);
         let mut state = State { present: state.present & relevant, past: state.past & relevant, ..state.clone() };
-        state
-            .key
-            .deadline
-            .iter_mut()
-            .filter(|one| one.is_short() && self.leniency == Leniency::LateUpdates)
-            .for_each(|one| *one = Deadline::default());
         let wrong = Deadline { source: 0, millis: u64::MAX };
         state
             .key
@@ -281,7 +282,8 @@ impl<'a> Model<'a> {
     fn results(&self, step: &Step<'_>, state: &State) -> Vec<State> {
         let (kind, update) = match step.change {
             Change::Overwrite(..) => return vec![state.ended(false).changed(step.change, step.request)],
-            Change::Deadline(_) if self.has_late_updates() => {
+            // The stamps alone order deadlines. A replica that has the later one first never applies this one.
+            Change::Deadline(_) if step.may_be_replaced && state.key.deadline.is_some() => {
                 return vec![state.clone().changed(step.change, step.request), state.clone()];
             }
             // A late extension restores the expired key.
@@ -291,6 +293,12 @@ impl<'a> Model<'a> {
         let mut lives = Vec::new();
         lives.extend(self.may_join(step, state).then(|| state.clone()));
         lives.extend(self.may_follow_expiry(step, state).then(|| state.ended(true)));
+        // A replica that has got this update before the concurrent removal never had an empty key, and has kept its deadline.
+        if let Some((_, deadline)) =
+            state.emptied.filter(|(remover, _)| !self.sees(*remover, step.request) && *remover != step.request)
+        {
+            lives.push(State { key: Key { value: None, deadline: Some(deadline) }, ..state.clone() });
+        }
         // Of different types, the one that some replica had wins.
         lives.extend(state.key.value.as_ref().filter(|value| value.kind != kind).map(|_| state.ended(false)));
         let mut results = Vec::new();
@@ -301,7 +309,7 @@ impl<'a> Model<'a> {
             results.push(life.changed(step.change, step.request));
         }
         // The life that the update has found is over.
-        results.extend((step.found.short & state.past != 0 || self.has_late_updates()).then(|| state.clone()));
+        results.extend((step.found.short & state.past != 0).then(|| state.clone()));
         results
     }
 
@@ -312,7 +320,7 @@ impl<'a> Model<'a> {
                 && self.sees(deadline.source, step.request)
         });
         let is_of_other_life = state.follows_expiry && !step.found.may_create && step.found.short & state.present == 0;
-        !has_expired && !is_of_other_life || self.has_late_updates()
+        !has_expired && !is_of_other_life
     }
 
     fn may_follow_expiry(&self, step: &Step<'_>, state: &State) -> bool {
@@ -332,25 +340,27 @@ impl<'a> Model<'a> {
             })
         };
         state.key.deadline.is_some_and(|one| one.is_short() && has_passed(one) && !is_extended(one))
-            || self.has_late_updates()
-    }
-
-    fn has_late_updates(&self) -> bool {
-        let mut changes = self.executions.iter().flatten().flat_map(|execution| &execution.changes);
-        self.leniency == Leniency::LateUpdates
-            && self.has_short_deadline
-            && changes.any(|change| matches!(change, Change::Update(..)))
     }
 }
 
 impl State {
     fn ended(&self, by_expiry: bool) -> State {
-        State { key: Key::default(), present: 0, past: self.past | self.present, follows_expiry: by_expiry }
+        State {
+            key: Key::default(),
+            present: 0,
+            past: self.past | self.present,
+            follows_expiry: by_expiry,
+            emptied: None,
+        }
     }
 
     fn changed(mut self, change: &Change, request: usize) -> State {
+        let emptied = self.key.deadline.map(|deadline| (request, deadline)).or(self.emptied);
         self.key.apply(change, request);
         self.present |= 1 << request;
-        if self.key.value.is_none() { self.ended(false) } else { self }
+        match self.key.value {
+            None => State { emptied: emptied.filter(|_| matches!(change, Change::Update(..))), ..self.ended(false) },
+            Some(_) => State { emptied: None, ..self },
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Histories with the outcomes that the model must accept, and those that it must reject.
 
 use super::Rules::{Conflicts, OneHolder, OwnWrites};
-use super::{Leniency, Level, Outcome, Reply, Request, Rules, Type, Value, allows};
+use super::{Level, Outcome, Reply, Request, Rules, Type, Value, allows};
 
 fn words(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
@@ -38,7 +38,7 @@ fn outcome(text: &str) -> Outcome {
 fn check_requests(rules: Rules, history: &[Request], allowed: &[&str], rejected: &[&str]) {
     for (texts, expected) in [(allowed, true), (rejected, false)] {
         for text in texts {
-            assert_eq!(allows(history, rules, &outcome(text), Leniency::None), expected, "{text:?}");
+            assert_eq!(allows(history, rules, &outcome(text)), expected, "{text:?}");
         }
     }
 }
@@ -128,10 +128,26 @@ fn the_later_deadline_wins_and_a_late_extension_restores_the_key() {
 }
 
 #[test]
+fn the_stamps_order_deadlines_whatever_the_order_of_the_pushes_is() {
+    let lines = [
+        "1 one 0 5 RPUSH 1; PEXPIRE 1000 -> 1; 1",
+        "11 one 10 15 RPUSH 2; PEXPIRE 600000 -> 1; 1",
+        "11 one 20 25 RPUSH 3 -> 2",
+    ];
+    check(Conflicts, &lines, &["List 1 2 3 @600012", "List 2 3 1 @600012"], &["", "List 1 2 3"]);
+}
+
+#[test]
+fn a_key_keeps_its_deadline_only_if_its_last_removal_is_concurrent_with_an_update() {
+    let lines = |last| ["1 quorum 0 5 SADD a; PEXPIRE 600000 -> 1; 1", "1 quorum 1000 1005 SREM a -> 1", last];
+    check(Conflicts, &lines("11 one 1010 1015 SADD a -> 0"), &["Set a", "Set a @600002"], &[""]);
+    check(Conflicts, &lines("1 quorum 1010 1015 SADD a -> 1"), &["Set a"], &["Set a @600002"]);
+}
+
+#[test]
 fn an_update_never_creates_a_key_again_after_the_deadline_that_it_has_found() {
     let limiter = history(&["1 one 0 5 LIMIT 1 100 -> 1", "11 one 95 130 LIMIT 2 100 -> 3"], 0);
     check_requests(Conflicts, &limiter, &[""], &["Text 2", "Text 3"]);
-    assert!(allows(&limiter, Conflicts, &outcome("Text 2"), Leniency::LateUpdates));
     let lines = ["1 one 0 5 SET 65536 PX 100 -> OK", "11 one 90 95 INCRBY 1 -> 65537", "2 one 110 115 INCRBY 2 -> 2"];
     check(Conflicts, &lines, &["Text 2"], &["Text 3", "Text 1"]);
 }

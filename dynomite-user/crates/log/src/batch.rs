@@ -174,6 +174,11 @@ impl Batch {
         self.push_words([script::REMOVED_HEAD, words].as_flattened());
     }
 
+    /// Adds a call of `batch/ended.lua`.
+    pub fn push_ended(&mut self, arguments: [&[u8]; 4]) {
+        self.push_words([script::ENDED_HEAD, arguments].as_flattened());
+    }
+
     /// The commands so far apply the writes of other replicas.
     pub fn end_effects(&mut self) {
         self.effects_end = self.count;

@@ -10,7 +10,7 @@ use dynomite_protocol::Database;
 use smallvec::SmallVec;
 
 use crate::effect::{Effect, Kind};
-use crate::message::{Content, Trouble};
+use crate::message::{Content, Fitness, Trouble};
 use crate::position::NodeId;
 use crate::record::{Frame, Record, RecordedKey};
 use crate::rules::invariant;
@@ -145,18 +145,27 @@ impl DirtyKeys {
         &self.refused
     }
 
-    /// Returns true if a decision about this key must wait, because another replica may have a better value.
+    /// Returns true if a decision about this key must wait, because another replica may have a better value. Time ends that
+    /// wait only for a refused key, whose request then fails.
     pub fn awaits_copy(&self, key: &[u8], view: &View) -> bool {
         let Some(dirty) = self.get(key).filter(|dirty| dirty.is_wanted()) else { return false };
-        let is_unanswered = || {
-            view.reachable().any(|(member, one)| one.content == Content::Whole && !dirty.lacking.contains(&member.id))
+        if view.wall_micros / 1000 < dirty.extended_to {
+            return true;
+        }
+        let may_have_it = |id: NodeId| {
+            id != view.id
+                && !dirty.lacking.contains(&id)
+                && view.peers.report(id, view.now).is_none_or(|report| report.content == Content::Whole)
         };
-        // A broken replica holds up the decisions once, and not once for each key.
-        let may_answer = |id| !dirty.lacking.contains(&id) && !view.peers.is_broken_for(id, ANSWER_TIMEOUT, view.now);
-        // A key that may only have been evicted usually exists nowhere.
-        view.now.since(dirty.since) < ANSWER_TIMEOUT && view.others().any(|member| may_answer(member.id))
-            || view.wall_micros / 1000 < dirty.extended_to
-            || dirty.is_recorded && !self.refused.contains(key) && is_unanswered()
+        if self.refused.contains(key) {
+            return view.now.since(dirty.since) < ANSWER_TIMEOUT && view.others().any(|member| may_have_it(member.id));
+        }
+        let will_answer = |id: NodeId| may_have_it(id) && view.peers.fitness(id, view.now) != Fitness::Unable;
+        let (group, unanswered) = (view.members.group(), view.members.group().filter(|id| may_have_it(*id)));
+        // A key that may only have been evicted usually exists nowhere, so no other datacenter holds it up.
+        2 * unanswered.count() >= group.count()
+            || view.members.group().any(will_answer)
+            || dirty.is_recorded && view.others().any(|member| will_answer(member.id))
     }
 
     /// Returns the records with which a new file begins.

@@ -164,6 +164,11 @@ impl Effect {
         matches!(self.head.kind, Add | HashPut | HashAdd | SetMember | SortedPut | StreamAdd | Other)
     }
 
+    /// Returns true for an effect that sets or removes a key's deadline.
+    pub fn changes_deadline(&self) -> bool {
+        matches!(self.head.kind, Kind::Overwrite | Kind::Deadline | Kind::Flush)
+    }
+
     pub fn is_deletion(&self) -> bool {
         self.command.starts_with(b"*2\r\n$3\r\nDEL\r\n")
     }

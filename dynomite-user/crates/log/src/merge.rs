@@ -17,6 +17,8 @@ use crate::message::Trouble;
 use crate::position::{Origin, Stamp, Vector};
 use crate::rules::Rule;
 
+pub use life::Ending;
+
 /// The applied effects on one key.
 #[derive(Clone, Default)]
 pub struct History {
@@ -81,21 +83,27 @@ pub struct Setting {
 /// The result of a merge: the effects to execute in this order.
 #[derive(Debug)]
 pub struct Merged {
-    pub effects: SmallVec<[Effect; 1]>,
+    pub effects: SmallVec<[(Effect, Option<Ending>); 1]>,
     pub setting: Setting,
     /// The result depends on the order of arrival.
     pub differs: bool,
     /// The key has expired here too early.
     pub lacks: bool,
-    /// The key gets this deadline afterwards, unless it has one.
-    pub ends_at: Option<u64>,
 }
 
 impl Merged {
     pub fn unopposed(entry: &Entry, effect: Effect) -> Merged {
         let setting = Setting { millis: entry.micros / 1000, ..Setting::default() };
-        let ends_at = life::deadline_of(&effect);
-        Merged { effects: SmallVec::from_buf([effect]), setting, differs: false, lacks: false, ends_at }
+        let ending = Ending::certain(&effect);
+        Merged { effects: SmallVec::from_buf([(effect, ending)]), setting, differs: false, lacks: false }
+    }
+
+    /// The key may have got concurrent writes that no history shows: a flush, or the effects of dropped entries.
+    pub fn assume_concurrent(&mut self) {
+        self.setting.is_concurrent = true;
+        for (_, ending) in &mut self.effects {
+            *ending = ending.map(|ending| Ending::Possible(ending.deadline()));
+        }
     }
 }
 
@@ -135,31 +143,33 @@ impl History {
         }
         let (has_deadlines, is_persisted) = (self.deadline.is_some(), self.lives.is_persisted());
         let setting = Setting { is_concurrent: true, has_deadlines, is_persisted, millis: entry.micros / 1000 };
-        let mut merged = Merged { effects: SmallVec::new(), setting, differs: false, lacks: false, ends_at: None };
+        let mut merged = Merged { effects: SmallVec::new(), setting, differs: false, lacks: false };
         if self.overwritten > stamp && Rule::Skip.holds() {
             return merged;
         }
         let is_later = |class: usize| self.changes.as_ref().is_some_and(|changes| changes.latest[class] > stamp);
         let has_expired = self.deadline.into_iter().chain(effect.deadlines()).any(|deadline| deadline <= now);
         if kind == Kind::FieldProbe {
-            merged.effects.push(effect);
+            merged.effects.push((effect, None));
             return merged;
         }
         if kind == Kind::Overwrite {
-            let mut later = self.later(stamp, |later| Some(later.clone()));
-            merged.differs = has_expired && !later.is_empty();
-            later.retain(|later| !(effect.is_deletion() && life::has_ended(later, now)));
-            // A deadline may have passed, and then the next of these updates creates the key.
-            merged.ends_at = self.lives.deadline_after(effect.head.deadline, &later);
-            merged.effects.push(effect);
-            merged.effects.extend(later);
+            let mut deadline = effect.head.deadline;
+            merged.effects.push((effect, None));
+            for (at, later) in self.later(stamp, |later| Some(later.clone())) {
+                deadline = if later.head.kind == Kind::Deadline { later.head.deadline } else { deadline };
+                let ending = Ending::after_change(&later, at, deadline);
+                merged.effects.push((later, ending));
+            }
+            merged.differs = has_expired && merged.effects.len() > 1;
             return merged;
         }
-        if self.lives.is_over(&effect, now) {
+        if self.lives.is_over(entry, &effect) {
             merged.differs = true;
             return merged;
         }
-        (merged.lacks, merged.ends_at) = (self.lives.has_missed(&effect), self.lives.deadline_for(stamp, &effect));
+        merged.lacks = self.lives.has_missed(&effect);
+        let ending = self.lives.ending_of(entry, &effect);
         let class = class_of(kind);
         let conflicts = |other: usize| other != class as usize || class == Class::Other;
         let is_unordered = class != Class::Deadline && (1..7).any(|other| conflicts(other) && is_later(other));
@@ -171,33 +181,33 @@ impl History {
             None => effect,
         };
         let Some(changes) = self.changes.as_ref().filter(|_| is_later(class as usize)) else {
-            merged.effects.push(effect);
+            merged.effects.push((effect, ending));
             return merged;
         };
         let has_later =
             |element: &[u8], at: usize| changes.elements.get(element).is_some_and(|stamps| stamps[at] > stamp);
         let kept = effect.keeping(|element| !has_later(element, 0) || !Rule::Skip.holds());
         let Some(effect) = kept.filter(|_| class != Class::Deadline) else { return merged };
-        merged.effects.push(effect.clone());
+        merged.effects.push((effect.clone(), ending));
         // A change of the functions overwrites a library or all of them, and has the same result when it is repeated.
         if effect.key == FUNCTIONS {
-            merged.effects.extend(self.later(stamp, |later| Some(later.clone())));
+            merged.effects.extend(self.later(stamp, |later| Some(later.clone())).map(|(_, later)| (later, None)));
         }
         if matches!(kind, Kind::HashPut | Kind::HashDelete) && effect.elements().any(|field| has_later(field, 1)) {
             let is_overwritten = |field: &[u8]| effect.elements().any(|one| one == field);
             let redo = |later: &Effect| later.keeping(is_overwritten).filter(|_| later.head.kind == Kind::HashAdd);
-            merged.effects.extend(self.later(stamp, redo));
+            merged.effects.extend(self.later(stamp, redo).map(|(_, later)| (later, ending)));
         }
         merged
     }
 
     /// Returns the selected effects with a greater stamp, in stamp order.
-    fn later(&self, stamp: Stamp, select: impl Fn(&Effect) -> Option<Effect>) -> Vec<Effect> {
+    fn later(&self, stamp: Stamp, select: impl Fn(&Effect) -> Option<Effect>) -> std::vec::IntoIter<(Stamp, Effect)> {
         let changes = self.changes.iter().filter(|changes| changes.latest.iter().any(|latest| *latest > stamp));
         let later = changes.flat_map(|changes| &changes.effects).filter(|(at, _)| *at > stamp && Rule::Redo.holds());
         let mut later: Vec<_> = later.filter_map(|(at, effect)| Some((*at, select(effect)?))).collect();
         later.sort_by_key(|(at, _)| *at);
-        later.into_iter().map(|(_, effect)| effect).collect()
+        later.into_iter()
     }
 }
 
@@ -285,31 +295,19 @@ impl Window {
             None => Merged::unopposed(entry, effect),
         };
         if is_flushed {
-            (merged.effects, merged.differs, merged.lacks, merged.ends_at) = Default::default();
+            (merged.effects, merged.differs, merged.lacks) = Default::default();
         }
         // A concurrent flush explains a key that is missing.
         if flushed != Stamp::default() {
-            merged.setting.is_concurrent = true;
-            // As after a DEL, the key may be in a new life without a deadline.
-            merged.ends_at.take_if(|deadline| *deadline > now);
+            merged.assume_concurrent();
         }
         merged
     }
 
-    /// Returns the deadline at which effect `at` of an entry ends, if a concurrent entry has changed the key's deadline.
-    /// `applied` and `get` are as for `cover`, and the entries of `floor` are dropped.
-    pub fn unseen_deadline<'a>(
-        &mut self,
-        (entry, at, effect): (&Entry, usize, &Effect),
-        (floor, applied): (&Vector, &Vector),
-        get: impl Fn(Origin, u64) -> Option<&'a Entry>,
-    ) -> Option<u64> {
-        let (origin, number) = self.keys.get(&effect.key[..])?.lives.unseen_change(entry, effect)?;
-        // Every later change of the deadline is among the entries that this one has not seen.
-        let changer = get(origin, number).filter(|changer| changer.seen.includes(floor))?;
-        self.cover(&changer.seen, applied, get);
-        let deadline = self.keys.get(&effect.key[..])?.lives.last_deadline(entry, at, effect);
-        deadline.filter(|_| self.flushed(effect) == Stamp::default())
+    /// Returns the entry that has last set the deadline of an update's key, if the update has not seen it. The window must cover
+    /// that entry, too, since a later change that the update has seen may have replaced the deadline.
+    pub fn unseen_deadline(&self, entry: &Entry, update: &Effect) -> Option<(Origin, u64)> {
+        self.keys.get(&update.key[..]).filter(|_| update.may_create())?.lives.unseen_entry(entry)
     }
 
     /// Forgets the histories from time to time. Building them again takes a small part of that time.

@@ -22,8 +22,6 @@ struct Peer {
     heard: Option<Moment>,
     report: Report,
     reported: Option<Moment>,
-    /// When the node has last reported that it can use its datastore, or else when it has first reported.
-    able_at: Option<Moment>,
 }
 
 #[derive(Clone, Default)]
@@ -79,7 +77,6 @@ impl Peers {
         let peer = self.peers.entry(id).or_default();
         let is_same = (peer.report.is_gone, &peer.report.members) == (report.is_gone, &report.members);
         peer.reported = Some(now);
-        peer.able_at = peer.able_at.filter(|_| report.fitness == Fitness::Unable).or(Some(now));
         (std::mem::replace(&mut peer.report, report), is_same)
     }
 
@@ -154,11 +151,6 @@ impl Peers {
             .get(&id)
             .filter(|peer| is_recent(peer.heard, now))
             .map_or(Fitness::Unable, |peer| peer.report.fitness)
-    }
-
-    /// Returns true if the node or its datastore is known to have been away for so long.
-    pub fn is_broken_for(&self, id: NodeId, time: Duration, now: Moment) -> bool {
-        self.peers.get(&id).and_then(|peer| peer.able_at).is_some_and(|at| now.since(at) >= time)
     }
 
     pub fn process(&self, id: NodeId) -> u64 {

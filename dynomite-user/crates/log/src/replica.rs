@@ -16,7 +16,8 @@
 //! | file | job |
 //! |---|---|
 //! | `batches`, `flight`, `session`, `pace` | plans a batch, and handles its replies; chooses its time |
-//! | `apply`, `insertions`, `execute`, `libraries`, `markers` | the parts of a batch: entries of other replicas, calls, the marker |
+//! | `apply`, `insertions`, `lives`, `steps` | the commands for entries of other replicas, and their replies |
+//! | `execute`, `libraries`, `markers` | the other parts of a batch: calls, and the marker |
 //! | `held`, `void` | replies that wait for a majority, and decisions that never get one |
 //! | `streams`, `delivery`, `truncation` | receives entries, and drops them |
 //! | `lacking`, `eviction` | keeps decisions from keys that the datastore lacks |
@@ -39,6 +40,7 @@ mod held;
 mod insertions;
 mod lacking;
 mod libraries;
+mod lives;
 mod markers;
 mod observe;
 mod pace;
@@ -48,6 +50,7 @@ mod retirement;
 mod service;
 mod session;
 mod source;
+mod steps;
 mod streams;
 mod truncation;
 mod void;

@@ -1,5 +1,5 @@
-//! The scripts of a batch. The writer has two commands of its own, INSERT and REMOVED. In a transaction each is a script. A
-//! script cannot call another one, so the script for a datastore that is out of memory knows both.
+//! The scripts of a batch. The writer has three commands of its own: INSERT, REMOVED and ENDED. In a transaction each is a
+//! script. A script cannot call another one, so the script for a datastore that is out of memory knows them all.
 
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::commands::find;
@@ -14,17 +14,20 @@ const INSERT: &str = concat!(
     "return attempt(insert, ARGV[2], 3, #ARGV)"
 );
 const REMOVED: &str = concat!(include_str!("../effect/removed.lua"), "return dyno_removed(unpack(ARGV, 2))");
+const ENDED: &str = concat!(include_str!("ended.lua"), "return ended(unpack(ARGV, 2))");
 const APPLY: &str = concat!(
     "#!lua flags=allow-oom\n",
     include_str!("attempt.lua"),
     include_str!("insert.lua"),
     include_str!("../effect/removed.lua"),
+    include_str!("ended.lua"),
     include_str!("apply.lua")
 );
 
 /// The words that precede the arguments of each of those commands.
 pub const INSERT_HEAD: [&[u8]; 4] = [b"EVAL", INSERT.as_bytes(), b"0", b"INSERT"];
 pub const REMOVED_HEAD: [&[u8]; 4] = [b"EVAL", REMOVED.as_bytes(), b"0", b"REMOVED"];
+pub const ENDED_HEAD: [&[u8]; 4] = [b"EVAL", ENDED.as_bytes(), b"0", b"ENDED"];
 
 /// Returns the commands of INSERT with arguments that change nothing. A denial of one of them stops the transaction before it
 /// begins, whereas a denial within the script would come after the marker is certain to advance.
@@ -39,7 +42,7 @@ pub fn insert_checks(key: &[u8]) -> [Vec<&[u8]>; 5] {
 }
 
 fn is_own(command: &[u8]) -> bool {
-    [INSERT_HEAD, REMOVED_HEAD].into_iter().any(|head| Arguments::of(command).take(head.len()).eq(head))
+    [INSERT_HEAD, REMOVED_HEAD, ENDED_HEAD].into_iter().any(|head| Arguments::of(command).take(head.len()).eq(head))
 }
 
 /// Returns true for a client's command that a datastore refuses when it is out of memory, or that no script can run.

@@ -1,25 +1,23 @@
-//! Turns the entries of other replicas into commands, by the rules of `merge`, and checks the datastore's replies to them.
+//! Turns the entries of other replicas into commands, by the rules of `merge`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dynomite_protocol::Database;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::learned;
-use dynomite_protocol::{Database, Refusal};
 
 use super::Replica;
-use super::copying::dump_of;
 use super::flight::Flight;
-use crate::batch::Frames;
+use super::steps::Step;
 use crate::context::Context;
-use crate::effect::forms::is_repeated_change;
 use crate::effect::streams::reads_next_entries;
-use crate::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED, integer};
+use crate::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED};
 use crate::entry::Entry;
-use crate::merge::{History, Merged, Setting, judge_probe, may_have_expired};
-use crate::message::{Image, Trouble};
+use crate::merge::{Ending, History, Merged, Setting};
+use crate::message::Trouble;
 use crate::position::Vector;
 use crate::rules::Rule;
 use crate::view::View;
@@ -31,41 +29,6 @@ const BYTES_MAX: usize = 4 << 20;
 const MESSAGE_AGE_MAX: Duration = Duration::from_secs(10);
 /// A deadline that stands for one that a later effect replaces.
 const FAR: &[u8] = b"9000000000000";
-
-/// The use of the next reply. `Raise` and `Flushed` have none.
-#[derive(Clone)]
-pub enum Step {
-    Ignored,
-    Probe {
-        key: Bytes,
-        there: i64,
-        setting: Setting,
-        /// The deadline that the effect sets, if it changes nothing else.
-        extension: Option<u64>,
-    },
-    Effect {
-        key: Bytes,
-        is_concurrent: bool,
-        overwrites: bool,
-    },
-    /// The key has the value of an image, and afterwards the trouble of its sender.
-    Restored {
-        key: Bytes,
-        trouble: Option<Trouble>,
-        extended_to: u64,
-    },
-    /// The source of a copy has got this extension too late. A tainted value that has it is the better one, and stays.
-    Survivor {
-        key: Bytes,
-        extended_to: u64,
-    },
-    /// The datastore may have a newer value than this one of the source. The step has two replies: the deadline and the dump.
-    Compared(Image),
-    Raise(Bytes, Trouble),
-    /// Keys are deleted by a flush, or because other nodes own them.
-    Deleted,
-    Flushed(Database),
-}
 
 /// The value of a key at another replica.
 pub struct Copy {
@@ -115,7 +78,7 @@ impl Replica {
         // Entries that are concurrent with this one were dropped.
         let is_unmergeable = !entry.seen.includes(self.store.floor());
         let mut copies = Vec::new();
-        for (at, effect) in entry.effects().enumerate() {
+        for effect in entry.effects() {
             match effect.head.kind {
                 _ if !concerns(entry, &effect, cx) => {}
                 kind if kind != Kind::Message && !is_served(&effect, cx) => cx.counts.effects_failed += 1,
@@ -137,17 +100,15 @@ impl Replica {
                     let meets_unlogged = self.identity.may_have_newer(&key);
                     let is_creation = effect.head.probe == ABSENT && kind != Kind::FieldProbe && !meets_unlogged;
                     let is_complete = !is_concurrent && !is_unmergeable && (kind == Kind::Overwrite || is_creation);
-                    let needs_deadline = is_concurrent && effect.may_create();
-                    let unseen = needs_deadline.then(|| self.unseen_deadline((entry, at, &effect), &reached)).flatten();
                     let mut merged = match is_concurrent {
-                        true => self.window.merge(entry, effect, cx.wall_micros / 1000),
+                        true => self.merge(entry, effect, &reached, cx),
                         false => Merged::unopposed(entry, effect),
                     };
-                    // A dropped entry may have removed the deadline.
-                    merged.ends_at = unseen.or(merged.ends_at.filter(|_| !is_unmergeable));
                     cx.counts.conflicts += u64::from(merged.setting.is_concurrent);
                     // The datastore has writes that the origin has not seen, and whose entries are gone.
-                    merged.setting.is_concurrent |= is_unmergeable || meets_unlogged;
+                    if is_unmergeable || meets_unlogged {
+                        merged.assume_concurrent();
+                    }
                     self.plan_merged(&key, &[merged], flight, cx);
                     if self.is_first_write_in_scan(&key) && !is_complete && cx.holds(&key) {
                         // The effect may have met a value that the rebuild has not replaced yet.
@@ -169,10 +130,12 @@ impl Replica {
         window.cover(&entry.seen, reached, |origin, number| election.entry(store, origin, number).map(|entry| &**entry))
     }
 
-    fn unseen_deadline(&mut self, update: (&Entry, usize, &Effect), reached: &Vector) -> Option<u64> {
-        let Replica { window, store, election, .. } = self;
-        let get = |origin, number| election.entry(store, origin, number).map(|entry| &**entry);
-        window.unseen_deadline(update, (store.floor(), reached), get)
+    fn merge(&mut self, entry: &Entry, effect: Effect, reached: &Vector, view: &View) -> Merged {
+        let unseen = self.window.unseen_deadline(entry, &effect);
+        if let Some(changer) = unseen.and_then(|(origin, number)| self.entry(origin, number)).cloned() {
+            self.cover(&changer, reached);
+        }
+        self.window.merge(entry, effect, view.wall_micros / 1000)
     }
 
     /// A flush overwrites every key, so the effects with later stamps are executed again.
@@ -197,7 +160,7 @@ impl Replica {
                 flight.steps.push(Step::Raise(key, Trouble::Differs));
             } else if other.stamp() > entry.stamp() {
                 let mut merged = Merged::unopposed(&other, effect);
-                (merged.setting.is_concurrent, merged.ends_at) = (true, None);
+                merged.assume_concurrent();
                 self.plan_merged(&key, &[merged], flight, cx);
             }
         }
@@ -211,15 +174,11 @@ impl Replica {
             flight.steps.push(Step::Raise(key.clone(), Trouble::Lacks));
         }
         let bare = flight.batch.select_for(key);
-        for (number, Merged { effects, setting, ends_at, .. }) in sequence.iter().enumerate() {
-            let behind =
-                |at: usize| effects[at..].iter().chain(sequence[number + 1..].iter().flat_map(|one| &one.effects));
-            for (at, effect) in effects.iter().enumerate() {
-                let keeps_alive = effect.head.deadline.is_some() && is_extended(behind(at + 1));
-                self.plan_effect((key, bare), effect, *setting, keeps_alive, flight);
-            }
-            if let Some(deadline) = ends_at.filter(|_| !effects.is_empty() && !is_extended(behind(effects.len()))) {
-                flight.end_life(key, deadline);
+        for (number, Merged { effects, setting, .. }) in sequence.iter().enumerate() {
+            for (at, (effect, ending)) in effects.iter().enumerate() {
+                let behind = effects[at + 1..].iter().chain(sequence[number + 1..].iter().flat_map(|one| &one.effects));
+                let keeps_alive = (effect.head.deadline.is_some() || ending.is_some()) && is_extended(behind);
+                self.plan_effect((key, bare), (effect, ending.filter(|_| !keeps_alive)), *setting, keeps_alive, flight);
             }
         }
         if sequence.iter().any(|merged| merged.differs) {
@@ -234,7 +193,7 @@ impl Replica {
     fn plan_effect(
         &self,
         (key, bare): (&Bytes, &[u8]),
-        effect: &Effect,
+        (effect, ending): (&Effect, Option<Ending>),
         setting: Setting,
         keeps_alive: bool,
         flight: &mut Flight,
@@ -243,7 +202,7 @@ impl Replica {
             // The next effect names the entries. Only the group's count of its reads may differ then.
             return flight.steps.push(Step::Raise(key.clone(), Trouble::Differs));
         }
-        if setting.is_concurrent && flight.insertions.join(effect) {
+        if setting.is_concurrent && flight.insertions.join(effect, ending) {
             return;
         }
         flight.push_insertions_of(key);
@@ -261,17 +220,20 @@ impl Replica {
             let (setting, extension) = (Setting { has_deadlines, ..setting }, effect.extension());
             flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting, extension });
         }
-        if keeps_alive {
-            let mut words: Vec<&[u8]> = Arguments::of(&effect.command).collect();
-            words.pop();
-            flight.batch.push_words(&[&words[..], &[FAR]].concat());
-        } else if effect.head.kind == Kind::StreamAdd && setting.is_concurrent {
-            return flight.begin_insertion(effect);
-        } else {
-            flight.batch.push(&effect.command_for_datastore());
+        if effect.head.kind == Kind::StreamAdd && setting.is_concurrent {
+            return flight.begin_insertion(effect, ending);
         }
-        let overwrites = effect.head.kind == Kind::Overwrite && key != FUNCTIONS;
-        flight.steps.push(Step::Effect { key: key.clone(), is_concurrent: setting.is_concurrent, overwrites });
+        flight.within_life(key, ending, |flight| {
+            if keeps_alive && effect.head.deadline.is_some() {
+                let mut words: Vec<&[u8]> = Arguments::of(&effect.command).collect();
+                words.pop();
+                flight.batch.push_words(&[&words[..], &[FAR]].concat());
+            } else {
+                flight.batch.push(&effect.command_for_datastore());
+            }
+            let overwrites = effect.head.kind == Kind::Overwrite && key != FUNCTIONS;
+            flight.steps.push(Step::Effect { key: key.clone(), is_concurrent: setting.is_concurrent, overwrites });
+        });
     }
 
     /// Without eviction, a key that has no deadline differs from the origin's only after a concurrent write, or if it is dirty.
@@ -336,7 +298,12 @@ impl Replica {
         let missing = self.effects_by_key(taken, &reached, &copies);
         let mut common = taken.clone();
         missing.values().flatten().for_each(|(entry, _)| common.meet(&entry.seen));
-        let contained = self.effects_by_key(&common, taken, &copies);
+        let mut contained = self.effects_by_key(&common, taken, &copies);
+        // As in the window, a deadline needs the effects that are concurrent with it.
+        if contained.values().flatten().any(|(_, effect)| effect.head.deadline.is_some()) {
+            contained.values().flatten().for_each(|(entry, _)| common.meet(&entry.seen));
+            contained = self.effects_by_key(&common, taken, &copies);
+        }
         for Copy { restore, deadline, trouble, extended_to } in copies {
             let (key, missing) = (restore.key.clone(), &missing[&restore.key]);
             let supersedes =
@@ -357,12 +324,7 @@ impl Replica {
             contained[&key].iter().for_each(|(entry, effect)| history.add(entry, effect));
             let mut sequence = Vec::new();
             for (entry, effect) in missing.iter().filter(|(_, effect)| effect.head.kind != Kind::Image) {
-                let mut merged = history.merge(entry, effect.clone(), cx.wall_micros / 1000);
-                // The entry is applied, so the window gets its other effects, too.
-                if effect.may_create() && self.cover(entry, &reached) {
-                    merged.ends_at = self.unseen_deadline((entry, 0, effect), &reached).or(merged.ends_at);
-                }
-                sequence.push(merged);
+                sequence.push(history.merge(entry, effect.clone(), cx.wall_micros / 1000));
                 history.add(entry, effect);
             }
             sequence.retain(|_| Rule::ImageReplay.holds());
@@ -378,109 +340,6 @@ impl Replica {
             self.plan_merged(&key, &sequence, flight, cx);
         }
     }
-
-    /// The key's value is the best one that is known after a late extension. It may be one with a void write.
-    fn inherit_extension(&mut self, key: &[u8], deadline: u64, cx: &mut Context) {
-        self.dirty.on_extension(key, deadline, true, &mut cx.out.records);
-        cx.calls.on_void_kept(cx.now);
-    }
-
-    /// The datastore has refused a write of another replica, so no decision may use the key until it is copied.
-    fn note_refusal(&mut self, key: &[u8], error: &[u8], cx: &mut Context) {
-        cx.counts.effects_failed += 1;
-        self.copying.report_refusal(key, error);
-        self.mark_dirty(key, Trouble::Lacks, cx);
-        self.dirty.mark_as_refused(key, &mut cx.out.records);
-    }
-
-    pub(super) fn complete_steps(&mut self, flight: &Flight, replies: &mut Frames<'_>, cx: &mut Context) {
-        for step in &flight.steps {
-            let reply = if let Step::Raise(..) | Step::Flushed(_) = step { &[] } else { replies.take_one() };
-            let is_error = reply.starts_with(b"-");
-            match step {
-                Step::Ignored => {}
-                Step::Probe { key, there, setting, extension } => {
-                    let reply = reply.strip_prefix(b"*1\r\n").unwrap_or(reply);
-                    let trouble = judge_probe(integer(reply).unwrap_or(UNPROBED), *there, *setting);
-                    // During a rebuild this replica's value is not as good as the origin's.
-                    let trouble = trouble.map(|trouble| if self.phase.is_whole() { trouble } else { Trouble::Tainted });
-                    trouble.into_iter().for_each(|trouble| self.mark_dirty(key, trouble, cx));
-                    if let Some(deadline) = *extension {
-                        self.dirty.on_extension(
-                            key,
-                            deadline,
-                            may_have_expired(*there, cx.wall_micros / 1000),
-                            &mut cx.out.records,
-                        );
-                    }
-                }
-                // No conflict makes an overwrite fail.
-                Step::Restored { key, .. } | Step::Effect { key, overwrites: true, .. } if is_error => {
-                    self.copying.on_refused(cx.now);
-                    self.note_refusal(key, reply, cx);
-                }
-                Step::Effect { key, .. } if is_error && is_refusal(reply) => self.note_refusal(key, reply, cx),
-                Step::Effect { key, is_concurrent, overwrites } => {
-                    if *overwrites {
-                        self.dirty.on_overwrite(key, &mut cx.out.records);
-                    }
-                    cx.waiters.touch(key);
-                    // Another shard of this node may have changed the functions before.
-                    if is_error && (*is_concurrent || !is_repeated_change(reply)) {
-                        // During a rebuild an effect may meet a value that is not replaced yet.
-                        cx.counts.effects_failed += u64::from(!is_concurrent && self.phase.is_whole());
-                        // Only a conflict makes this value as good as the origin's. Otherwise an image of it would lose the effect.
-                        self.mark_dirty(key, if *is_concurrent { Trouble::Differs } else { Trouble::Lacks }, cx);
-                    }
-                }
-                Step::Restored { key, trouble, extended_to } => {
-                    cx.waiters.touch(key);
-                    let is_written = self.dirty.get(key).is_some_and(|dirty| dirty.is_written());
-                    if !flight.is_overtaken {
-                        self.dirty.clear(key, &mut cx.out.records);
-                    }
-                    if is_written {
-                        self.mark_dirty(key, Trouble::Differs, cx);
-                    }
-                    trouble.iter().for_each(|trouble| self.mark_dirty(key, *trouble, cx));
-                    if *extended_to != 0 {
-                        self.inherit_extension(key, *extended_to, cx);
-                    }
-                }
-                Step::Survivor { key, extended_to } => {
-                    let has_extension = match (integer(reply), i64::try_from(*extended_to)) {
-                        // A void write may have changed the deadline again. The dirty keys of a rebuild are not recorded.
-                        (Some(-1..), _) if self.dirty.get(key).is_some_and(|dirty| dirty.is_recorded()) => true,
-                        (Some(here), Ok(deadline)) => here >= deadline,
-                        (here, _) => here == Some(-1),
-                    };
-                    if !has_extension {
-                        self.dirty.set_examined(key);
-                    } else if !flight.is_overtaken {
-                        self.dirty.clear(key, &mut cx.out.records);
-                        self.mark_dirty(key, Trouble::Unchecked, cx);
-                        self.inherit_extension(key, *extended_to, cx);
-                    }
-                }
-                Step::Compared(theirs) => {
-                    let own = dump_of(&theirs.key, reply, replies.take_one());
-                    if !flight.is_overtaken {
-                        self.on_compared(theirs, own, cx);
-                    }
-                }
-                Step::Raise(key, trouble) => self.mark_dirty(key, *trouble, cx),
-                Step::Deleted if is_error => self.lose_wholeness("its datastore refuses a flush", cx),
-                Step::Flushed(database) => self.dirty.on_flush(*database, &mut cx.out.records),
-                Step::Deleted => cx.waiters.touch_all(),
-            }
-        }
-    }
-}
-
-/// Returns true for an error that does not depend on the key's value.
-fn is_refusal(error: &[u8]) -> bool {
-    let starts = ["-ERR unknown command", "-ERR the command cannot", "-ERR The user executing", "-ERR ACL failure"];
-    Refusal::of(error).is_some() || starts.iter().any(|start| error.starts_with(start.as_bytes()))
 }
 
 /// Returns true if this replica applies an effect. An entry of a larger shard has effects for each of its parts.
@@ -503,10 +362,11 @@ fn is_served(effect: &Effect, view: &View) -> bool {
 
 /// Returns true if one of the next effects changes the deadline of a key that was alive at their origins. The key must not expire
 /// before that effect, although its present deadline may have passed.
-fn is_extended<'a>(next: impl Iterator<Item = &'a Effect>) -> bool {
+fn is_extended<'a>(next: impl Iterator<Item = &'a (Effect, Option<Ending>)>) -> bool {
     let ends =
         |effect: &&Effect| effect.head.probe == ABSENT || matches!(effect.head.kind, Kind::Deadline | Kind::Overwrite);
-    next.filter(|effect| effect.head.kind != Kind::FieldProbe)
+    next.map(|(effect, _)| effect)
+        .filter(|effect| effect.head.kind != Kind::FieldProbe)
         .find(ends)
         .is_some_and(|effect| effect.head.kind == Kind::Deadline)
 }

@@ -8,9 +8,10 @@ use dynomite_base::Moment;
 use dynomite_protocol::resp::encode;
 
 use super::Replica;
-use super::apply::{Copy, Step};
+use super::apply::Copy;
 use super::flight::Flight;
 use super::observe::push_dump;
+use super::steps::Step;
 use crate::batch::{Batch, Frames};
 use crate::context::Context;
 use crate::dirty::ANSWER_TIMEOUT;
@@ -40,8 +41,8 @@ pub struct Copying {
     questions: VecDeque<(NodeId, Message, Moment)>,
     /// The `Want` that is not answered yet: its id and receiver, and when it was sent.
     asked: Option<(u64, NodeId, Moment)>,
-    /// Its receiver was unable already, so the question gives way to one that another replica can answer.
-    is_long_shot: bool,
+    /// The `Want` that has given way to it, because its receiver was unable. Its answer still counts.
+    overtaken: Option<u64>,
     /// Its answer waits until the datastore has the entries that the images contain.
     answer: Option<(Vec<Image>, Vector, Moment)>,
     /// The time that is added to `ANSWER_TIMEOUT`, because answers have come too late.
@@ -151,7 +152,9 @@ impl Replica {
             (copying.turn, copying.has_timed_out) = (copying.turn + 1, true);
         }
         copying.answer.take_if(|(_, _, at)| cx.now.since(*at) >= ANSWER_TIMEOUT);
-        if copying.asked.is_some() && !copying.is_long_shot
+        // Clients may wait for the keys of a whole replica.
+        let gives_way = |to: NodeId| self.phase.is_whole() && cx.peers.fitness(to, cx.now) == Fitness::Unable;
+        if copying.asked.is_some_and(|(_, to, _)| !gives_way(to))
             || copying.answer.is_some()
             || self.session.flight().is_some_and(|flight| flight.has_copies)
         {
@@ -177,13 +180,12 @@ impl Replica {
         copying.asks_at = cx.now + IMAGE_PERIOD;
         let rate = (cx.settings.keys_per_second / cx.copiers.max(1)).max(1);
         let count = copying.keys_max().min(rate as usize);
-        for (is_unable, source) in sources {
+        for (_, source) in sources {
             let wanted = self.dirty.iter().filter(|(_, dirty)| dirty.may_ask(source, cx.now));
             let keys: Vec<Bytes> = wanted.map(|(key, _)| key.clone()).take(count).collect();
             if !keys.is_empty() {
                 let id = cx.random.u64(..);
-                (copying.asked, copying.is_long_shot) =
-                    (Some((id, source, cx.now)), is_unable && self.phase.is_whole());
+                copying.overtaken = copying.asked.replace((id, source, cx.now)).map(|(id, ..)| id);
                 copying.asks_at = cx.now + Duration::from_secs(1) * keys.len() as u32 / rate;
                 return cx.send(source, Message::Want { id, keys, after: self.applied.clone() });
             }
@@ -191,13 +193,14 @@ impl Replica {
     }
 
     pub(super) fn on_images(&mut self, from: NodeId, id: u64, mut images: Vec<Image>, taken: Vector, cx: &mut Context) {
-        if self.copying.asked.take_if(|(asked, ..)| *asked == id).is_none() {
+        if self.copying.overtaken != Some(id) && self.copying.asked.is_none_or(|(asked, ..)| asked != id) {
             // The answer to a withdrawn question does not show that its sender is slow.
             if self.copying.has_timed_out {
                 self.copying.grace = (2 * self.copying.grace + ANSWER_TIMEOUT).min(DUMP_TIMEOUT);
             }
             return;
         }
+        (self.copying.asked, self.copying.overtaken) = (None, None);
         (self.copying.has_timed_out, self.copying.answered) = (false, Some((from, cx.now)));
         self.copying.adapt(images.len(), images.iter().flat_map(|image| &image.dump).map(Bytes::len).sum());
         images.retain(|image| {

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use dynomite_base::Moment;
 use dynomite_protocol::Database;
 
-use super::apply::Step;
 use super::copying::Reading;
 use super::execute::Running;
 use super::insertions::Insertions;
+use super::steps::Step;
 use crate::batch::Batch;
 use crate::call::Failure;
 use crate::context::{Context, Event};

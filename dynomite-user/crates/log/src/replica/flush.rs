@@ -7,10 +7,10 @@ use bytes::Bytes;
 use dynomite_protocol::Database;
 
 use super::Replica;
-use super::apply::Step;
 use super::copying::Reading;
 use super::execute::written_keys;
 use super::flight::Flight;
+use super::steps::Step;
 use crate::context::Context;
 use crate::effect::FUNCTIONS;
 use crate::message::Trouble;

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dynomite_protocol::resp::arguments::Arguments;
 
-use super::apply::Step;
 use super::flight::Flight;
+use super::steps::Step;
 use crate::effect::forms::is_any;
 use crate::effect::streams::length_limit;
 use crate::effect::{ABSENT, Effect, Kind};
+use crate::merge::Ending;
 use crate::message::Trouble;
 
 /// An insertion counts as so many commands toward the size of a batch.
@@ -33,8 +34,8 @@ struct Waiting {
     /// Effects that name their entries, so that further XADDs may precede them.
     behind: Vec<Effect>,
     has_deletion: bool,
-    /// The deadline for `Flight::end_life`.
-    ends_at: Option<u64>,
+    /// The ending of all these effects.
+    ending: Option<Ending>,
 }
 
 fn is_named(effect: &Effect, names: &[&str]) -> bool {
@@ -63,12 +64,12 @@ impl Insertions {
 
     /// Returns true if the effect has joined those that wait. Otherwise those must be pushed before it.
     #[inline]
-    pub fn join(&mut self, effect: &Effect) -> bool {
-        let Some(Waiting { run, behind, has_deletion, ends_at }) = self.waiting.get_mut(&effect.key) else {
+    pub fn join(&mut self, effect: &Effect, own_ending: Option<Ending>) -> bool {
+        let Some(Waiting { run, behind, has_deletion, ending }) = self.waiting.get_mut(&effect.key) else {
             return false;
         };
         // An entry that begins a new life must not end with the previous one.
-        if effect.head.probe == ABSENT && ends_at.is_some() {
+        if effect.head.probe == ABSENT && ending.is_some() || own_ending.is_some() && own_ending != *ending {
             return false;
         }
         if is_small_entry(effect) {
@@ -95,16 +96,18 @@ impl Insertions {
 
 impl Flight {
     /// Begins an insertion with this XADD. An entry that no script can insert is appended under a new id.
-    pub fn begin_insertion(&mut self, effect: &Effect) {
+    pub fn begin_insertion(&mut self, effect: &Effect, ending: Option<Ending>) {
         let key = effect.key.clone();
         if is_small_entry(effect) {
             self.insertions.count += 1;
-            self.insertions.waiting.insert(key, Waiting { run: vec![effect.clone()], ..Waiting::default() });
+            self.insertions.waiting.insert(key, Waiting { run: vec![effect.clone()], ending, ..Waiting::default() });
         } else {
             let mut words: Vec<&[u8]> = Arguments::of(&effect.command).collect();
             words[2] = b"*";
-            self.batch.push_words(&words);
-            self.steps.push(Step::Effect { key: key.clone(), is_concurrent: true, overwrites: false });
+            self.within_life(&key, ending, |flight| {
+                flight.batch.push_words(&words);
+                flight.steps.push(Step::Effect { key: key.clone(), is_concurrent: true, overwrites: false });
+            });
             self.steps.push(Step::Raise(key, Trouble::Differs));
         }
     }
@@ -112,33 +115,25 @@ impl Flight {
     /// Adds the commands for the waiting effects of a key.
     #[inline]
     pub fn push_insertions_of(&mut self, key: &Bytes) {
-        let Some(Waiting { run, behind, ends_at, .. }) = self.insertions.waiting.remove(key) else { return };
+        let Some(Waiting { run, behind, ending, .. }) = self.insertions.waiting.remove(key) else { return };
         let bare = self.batch.select_for(key);
         if run.iter().any(is_trim) && !behind.is_empty() {
             // A claim may miss an entry that a later trim has removed.
             self.steps.push(Step::Raise(key.clone(), Trouble::Differs));
         }
-        for part in run.chunk_by(|one, next| is_small_entry(one) && is_small_entry(next)).chain(behind.chunks(1)) {
-            match part[0].head.kind {
-                Kind::StreamAdd => {
-                    let checks = self.batch.push_insertion(bare, part.iter().map(|effect| &effect.command[..]));
-                    self.steps.extend(std::iter::repeat_n(Step::Ignored, checks));
+        let parts = run.chunk_by(|one, next| is_small_entry(one) && is_small_entry(next)).chain(behind.chunks(1));
+        self.within_life(key, ending, |flight| {
+            for part in parts {
+                match part[0].head.kind {
+                    Kind::StreamAdd => {
+                        let checks = flight.batch.push_insertion(bare, part.iter().map(|effect| &effect.command[..]));
+                        flight.steps.extend(std::iter::repeat_n(Step::Ignored, checks));
+                    }
+                    _ => flight.batch.push(&part[0].command),
                 }
-                _ => self.batch.push(&part[0].command),
+                flight.steps.push(Step::Effect { key: key.clone(), is_concurrent: true, overwrites: false });
             }
-            self.steps.push(Step::Effect { key: key.clone(), is_concurrent: true, overwrites: false });
-        }
-        ends_at.into_iter().for_each(|deadline| self.end_life(key, deadline));
-    }
-
-    /// Gives a key this deadline behind its effects so far, unless it has one.
-    pub fn end_life(&mut self, key: &Bytes, deadline: u64) {
-        if let Some(waiting) = self.insertions.waiting.get_mut(key) {
-            return waiting.ends_at = Some(deadline);
-        }
-        let bare = self.batch.select_for(key);
-        self.batch.push_words(&[b"PEXPIREAT", bare, deadline.to_string().as_bytes(), b"NX"]);
-        self.steps.push(Step::Ignored);
+        });
     }
 
     pub fn push_insertions(&mut self) {

@@ -1,9 +1,9 @@
 //! A leader decides nothing about a key that its datastore lacks. A call waits for the keys that it names. A script may use other
 //! keys, too, so it gets the list of all such keys, and the recorder stops it at one of them.
 //!
-//! The leader waits while a complete, reachable replica has not answered. If the key expired before an extension
-//! arrived, the leader also waits for replicas that are down, until the new deadline. That deadline is part of the
-//! dirty key, so files and copies carry it.
+//! The leader waits until a majority of its datacenter is known to lack the key, and while a working replica has not
+//! answered. If the key expired before an extension arrived, the leader also waits for replicas that are down, until the
+//! new deadline. That deadline is part of the dirty key, so files and copies carry it.
 
 use std::time::Duration;
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Replica;
-use super::apply::Step;
 use super::copying::Reading;
 use super::flight::Flight;
+use super::steps::Step;
 use crate::context::Context;
 use crate::members::Member;
 use crate::message::Content;

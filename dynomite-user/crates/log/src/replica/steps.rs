@@ -1,0 +1,154 @@
+//! Checks the datastore's replies to the commands that apply entries and copies, and marks the keys that they show to be dirty.
+
+use bytes::Bytes;
+use dynomite_protocol::{Database, Refusal};
+
+use super::Replica;
+use super::copying::dump_of;
+use super::flight::Flight;
+use crate::batch::Frames;
+use crate::context::Context;
+use crate::effect::forms::is_repeated_change;
+use crate::effect::{UNPROBED, integer};
+use crate::merge::{Setting, judge_probe, may_have_expired};
+use crate::message::{Image, Trouble};
+
+/// The use of the next reply. `Raise` and `Flushed` have none.
+#[derive(Clone)]
+pub enum Step {
+    Ignored,
+    Probe {
+        key: Bytes,
+        there: i64,
+        setting: Setting,
+        /// The deadline that the effect sets, if it changes nothing else.
+        extension: Option<u64>,
+    },
+    Effect {
+        key: Bytes,
+        is_concurrent: bool,
+        overwrites: bool,
+    },
+    /// The key has the value of an image, and afterwards the trouble of its sender.
+    Restored {
+        key: Bytes,
+        trouble: Option<Trouble>,
+        extended_to: u64,
+    },
+    /// The source of a copy has got this extension too late. A tainted value that has it is the better one, and stays.
+    Survivor {
+        key: Bytes,
+        extended_to: u64,
+    },
+    /// The datastore may have a newer value than this one of the source. The step has two replies: the deadline and the dump.
+    Compared(Image),
+    Raise(Bytes, Trouble),
+    /// Keys are deleted by a flush, or because other nodes own them.
+    Deleted,
+    Flushed(Database),
+}
+
+impl Replica {
+    /// The key's value is the best one that is known after a late extension. It may be one with a void write.
+    fn inherit_extension(&mut self, key: &[u8], deadline: u64, cx: &mut Context) {
+        self.dirty.on_extension(key, deadline, true, &mut cx.out.records);
+        cx.calls.on_void_kept(cx.now);
+    }
+
+    /// The datastore has refused a write of another replica, so no decision may use the key until it is copied.
+    fn note_refusal(&mut self, key: &[u8], error: &[u8], cx: &mut Context) {
+        cx.counts.effects_failed += 1;
+        self.copying.report_refusal(key, error);
+        self.mark_dirty(key, Trouble::Lacks, cx);
+        self.dirty.mark_as_refused(key, &mut cx.out.records);
+    }
+
+    pub(super) fn complete_steps(&mut self, flight: &Flight, replies: &mut Frames<'_>, cx: &mut Context) {
+        for step in &flight.steps {
+            let reply = if let Step::Raise(..) | Step::Flushed(_) = step { &[] } else { replies.take_one() };
+            let is_error = reply.starts_with(b"-");
+            match step {
+                Step::Ignored => {}
+                Step::Probe { key, there, setting, extension } => {
+                    let reply = reply.strip_prefix(b"*1\r\n").unwrap_or(reply);
+                    let trouble = judge_probe(integer(reply).unwrap_or(UNPROBED), *there, *setting);
+                    // During a rebuild this replica's value is not as good as the origin's.
+                    let trouble = trouble.map(|trouble| if self.phase.is_whole() { trouble } else { Trouble::Tainted });
+                    trouble.into_iter().for_each(|trouble| self.mark_dirty(key, trouble, cx));
+                    if let Some(deadline) = *extension {
+                        self.dirty.on_extension(
+                            key,
+                            deadline,
+                            may_have_expired(*there, cx.wall_micros / 1000),
+                            &mut cx.out.records,
+                        );
+                    }
+                }
+                // No conflict makes an overwrite fail.
+                Step::Restored { key, .. } | Step::Effect { key, overwrites: true, .. } if is_error => {
+                    self.copying.on_refused(cx.now);
+                    self.note_refusal(key, reply, cx);
+                }
+                Step::Effect { key, .. } if is_error && is_refusal(reply) => self.note_refusal(key, reply, cx),
+                Step::Effect { key, is_concurrent, overwrites } => {
+                    if *overwrites {
+                        self.dirty.on_overwrite(key, &mut cx.out.records);
+                    }
+                    cx.waiters.touch(key);
+                    // Another shard of this node may have changed the functions before.
+                    if is_error && (*is_concurrent || !is_repeated_change(reply)) {
+                        // During a rebuild an effect may meet a value that is not replaced yet.
+                        cx.counts.effects_failed += u64::from(!is_concurrent && self.phase.is_whole());
+                        // Only a conflict makes this value as good as the origin's. Otherwise an image of it would lose the effect.
+                        self.mark_dirty(key, if *is_concurrent { Trouble::Differs } else { Trouble::Lacks }, cx);
+                    }
+                }
+                Step::Restored { key, trouble, extended_to } => {
+                    cx.waiters.touch(key);
+                    let is_written = self.dirty.get(key).is_some_and(|dirty| dirty.is_written());
+                    if !flight.is_overtaken {
+                        self.dirty.clear(key, &mut cx.out.records);
+                    }
+                    if is_written {
+                        self.mark_dirty(key, Trouble::Differs, cx);
+                    }
+                    trouble.iter().for_each(|trouble| self.mark_dirty(key, *trouble, cx));
+                    if *extended_to != 0 {
+                        self.inherit_extension(key, *extended_to, cx);
+                    }
+                }
+                Step::Survivor { key, extended_to } => {
+                    let has_extension = match (integer(reply), i64::try_from(*extended_to)) {
+                        // A void write may have changed the deadline again. The dirty keys of a rebuild are not recorded.
+                        (Some(-1..), _) if self.dirty.get(key).is_some_and(|dirty| dirty.is_recorded()) => true,
+                        (Some(here), Ok(deadline)) => here >= deadline,
+                        (here, _) => here == Some(-1),
+                    };
+                    if !has_extension {
+                        self.dirty.set_examined(key);
+                    } else if !flight.is_overtaken {
+                        self.dirty.clear(key, &mut cx.out.records);
+                        self.mark_dirty(key, Trouble::Unchecked, cx);
+                        self.inherit_extension(key, *extended_to, cx);
+                    }
+                }
+                Step::Compared(theirs) => {
+                    let own = dump_of(&theirs.key, reply, replies.take_one());
+                    if !flight.is_overtaken {
+                        self.on_compared(theirs, own, cx);
+                    }
+                }
+                Step::Raise(key, trouble) => self.mark_dirty(key, *trouble, cx),
+                Step::Deleted if is_error => self.lose_wholeness("its datastore refuses a flush", cx),
+                Step::Flushed(database) => self.dirty.on_flush(*database, &mut cx.out.records),
+                Step::Deleted => cx.waiters.touch_all(),
+            }
+        }
+    }
+}
+
+/// Returns true for an error that does not depend on the key's value.
+fn is_refusal(error: &[u8]) -> bool {
+    let starts = ["-ERR unknown command", "-ERR the command cannot", "-ERR The user executing", "-ERR ACL failure"];
+    Refusal::of(error).is_some() || starts.iter().any(|start| error.starts_with(start.as_bytes()))
+}
