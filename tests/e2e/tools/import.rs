@@ -31,6 +31,10 @@ fn follow_writes() {
     assert_eq!(cluster.client(0).ask("SET own 1"), Value::ok());
     ["SELECT 0", "SET own 2", "SELECT 3", "SET key8 brief PX 50"].into_iter().for_each(|line| _ = client.ask(line));
     until("the expiry has reached the cluster", || cluster.client(1).ask("EXISTS key8") == Value::Integer(0));
+    // DBSIZE counts an expired key until its datastore has looked at it.
+    for datastore in cluster.datastores().iter_mut().chain([&mut client]) {
+        until("the key has expired", || datastore.ask("EXISTS key8") == Value::Integer(0));
+    }
     for line in ["DEL key9", "RENAME key10 key11", "PERSIST {t}deadline", "XACK stream group 1-1", "FCALL f 1 key12"] {
         assert!(!client.ask(line).is_error(), "{line}");
     }
