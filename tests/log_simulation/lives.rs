@@ -142,3 +142,16 @@ fn a_late_update_creates_no_key_and_ends_none_after_an_overflow() {
     assert_eq!(right, ["filler", "kept"]);
     assert_eq!(wrong, ["ended", "filler", "kept"]);
 }
+
+#[test]
+fn an_update_that_precedes_an_unseen_deadline_does_not_change_the_next_life() {
+    let mut world = cluster(&[3], false);
+    ask(&mut world, 0, 0, "SET k 1");
+    isolate(&mut world, 2);
+    world.run(2000);
+    assert_eq!(ask(&mut world, 2, 2, "INCRBY k 10"), ":11\r\n");
+    ask(&mut world, 0, 0, "PEXPIRE k 100");
+    assert_eq!(ask(&mut world, 0, 0, "INCRBY k 100"), ":100\r\n");
+    world.cuts.clear();
+    assert_eq!((keys(&mut world).len(), values(&mut world, "k")), (1, vec!["100".to_owned(); 3]));
+}

@@ -30,6 +30,8 @@ mod host;
 mod incarnations;
 mod known;
 #[cfg(test)]
+mod lacking;
+#[cfg(test)]
 mod lives;
 mod losses;
 mod model;

@@ -74,6 +74,8 @@ pub struct Setting {
     pub is_concurrent: bool,
     /// A concurrent effect has found or set a deadline.
     pub has_deadlines: bool,
+    /// A key may vanish here by eviction, as it does at a deadline.
+    pub may_be_evicted: bool,
     /// The last change of the key's deadline here has removed it.
     pub is_persisted: bool,
     /// The stamp of the effect's entry, in milliseconds.
@@ -142,7 +144,13 @@ impl History {
             return Merged::unopposed(entry, effect);
         }
         let (has_deadlines, is_persisted) = (self.deadline.is_some(), self.lives.is_persisted());
-        let setting = Setting { is_concurrent: true, has_deadlines, is_persisted, millis: entry.micros / 1000 };
+        let setting = Setting {
+            is_concurrent: true,
+            has_deadlines,
+            may_be_evicted: false,
+            is_persisted,
+            millis: entry.micros / 1000,
+        };
         let mut merged = Merged { effects: SmallVec::new(), setting, differs: false, lacks: false };
         if self.overwritten > stamp && Rule::Skip.holds() {
             return merged;
@@ -219,11 +227,16 @@ pub fn may_have_expired(probe: i64, millis: u64) -> bool {
 
 /// Compares what this replica has found under a key with what the origin of an effect found.
 pub fn judge_probe(here: i64, there: i64, setting: Setting) -> Option<Trouble> {
-    let has_deadlines = setting.has_deadlines || here >= 0 || there >= 0;
+    let has_deadlines = setting.has_deadlines || setting.may_be_evicted || here >= 0 || there >= 0;
     let has_expired_there = there == ABSENT && may_have_expired(here, setting.millis);
     // A key that has lost its deadline by a write is no sign that the key has expired and was created again.
     let is_explained = here == -1 && setting.is_persisted;
-    if here.min(0) == there.min(0) || here == UNPROBED || !Rule::Probe.holds() {
+    if here == UNPROBED || !Rule::Probe.holds() {
+        None
+    } else if here == ABSENT && setting.is_concurrent && setting.may_be_evicted {
+        // Even if the origin has found no key, a concurrent write may have created one.
+        Some(Trouble::Lacks)
+    } else if here.min(0) == there.min(0) {
         None
     } else if setting.is_concurrent && !has_deadlines {
         // One of the concurrent effects has created or removed the key, and the conflict rules cover that.

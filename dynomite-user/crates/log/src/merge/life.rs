@@ -133,9 +133,12 @@ impl Lives {
     /// Returns true if an update must be left out, because it would change the key's next life.
     pub fn is_over(&self, entry: &Entry, effect: &Effect) -> bool {
         let own = || (self.created > entry.stamp()).then(|| set_behind(entry, effect)).flatten();
+        let unseen = self.unseen(entry).and_then(|last| last.deadline);
+        let later = unseen.filter(|deadline| millis(entry.stamp()) < *deadline && Rule::Life.holds());
         let is_extended = |deadline: u64| self.extended_at.is_some_and(|at| at <= deadline);
+        let mut deadlines = found(effect).or_else(own).into_iter().chain(later);
         effect.head.kind != Kind::Deadline
-            && found(effect).or_else(own).is_some_and(|deadline| self.is_reborn(deadline) && !is_extended(deadline))
+            && deadlines.any(|deadline| self.is_reborn(deadline) && !is_extended(deadline))
     }
 
     /// Returns true if a change of the deadline leaves this replica without content that others have. Either an extension comes

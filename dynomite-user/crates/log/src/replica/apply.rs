@@ -215,9 +215,8 @@ impl Replica {
         }
         if self.needs_probe(effect, setting) {
             flight.batch.push_words(&[b"PEXPIRETIME", bare]);
-            // A key may vanish by eviction as it does at a deadline.
-            let has_deadlines = setting.has_deadlines || self.eviction.may_have_evicted();
-            let (setting, extension) = (Setting { has_deadlines, ..setting }, effect.extension());
+            let setting = Setting { may_be_evicted: self.eviction.may_have_evicted(), ..setting };
+            let extension = effect.extension();
             flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting, extension });
         }
         if effect.head.kind == Kind::StreamAdd && setting.is_concurrent {

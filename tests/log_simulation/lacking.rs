@@ -1,0 +1,74 @@
+//! Replicas that lack a key which they may have evicted.
+
+use dynomite_tests::resp::words;
+
+use crate::datastore::Policy;
+use crate::histories::{QUORUM, cluster, isolate, status, values};
+use crate::shards::{ask, keys, replies};
+use crate::world::World;
+
+fn evicting(racks: &[usize]) -> World {
+    let mut world = cluster(racks, false);
+    world.nodes.iter_mut().for_each(|node| node.policy = Policy::AllKeys);
+    // The replicas read the policy with a batch.
+    ask(&mut world, 0, 9, "SET first 1");
+    world.run(1000);
+    ask(&mut world, 0, 9, "DEL first");
+    world
+}
+
+fn break_datastore(world: &mut World, at: usize) {
+    world.nodes[at].is_datastore_up = false;
+    world.disconnect(at);
+}
+
+#[test]
+fn no_timeout_lets_a_leader_reset_a_counter_that_it_has_evicted() {
+    let mut world = evicting(&[3]);
+    let leader = world.leader().unwrap();
+    assert_eq!(ask(&mut world, leader, 0, &format!("{QUORUM};SET n 5")), "+OK\r\n+OK\r\n");
+    assert!(world.evict_key(leader, b"n"));
+    let until = world.now + 8000;
+    (0..3).filter(|at| *at != leader).for_each(|at| world.nodes[at].datastore_paused_until = until);
+    world.send(leader, 0, &words("INCR n"));
+    world.run(10_000);
+    assert!(replies(&mut world, 0).starts_with('-'));
+    assert_eq!(ask(&mut world, leader, 0, "INCR n"), ":6\r\n");
+}
+
+#[test]
+fn a_new_key_does_not_wait_for_a_datastore_that_has_just_broken() {
+    for broken in [1, 2] {
+        let mut world = evicting(&[3]);
+        let leader = world.leader().unwrap();
+        ask(&mut world, leader, 0, QUORUM);
+        break_datastore(&mut world, (leader + broken) % 3);
+        assert_eq!(ask(&mut world, leader, 0, "INCR n"), ":1\r\n");
+    }
+}
+
+#[test]
+fn a_key_that_all_working_replicas_lack_does_not_wait_for_a_broken_datastore() {
+    let mut world = evicting(&[1, 1, 1]);
+    assert_eq!(ask(&mut world, 0, 0, &format!("{QUORUM};HSET h a 1")), "+OK\r\n:1\r\n");
+    break_datastore(&mut world, 2);
+    world.run(2500);
+    // A replica that may evict keys cannot tell that from a concurrent deletion.
+    world.send(0, 1, &words("DEL h"));
+    world.run(10);
+    assert_eq!(ask(&mut world, 1, 2, "HINCRBY h b 1"), ":1\r\n");
+    assert_ne!(status(&world, 0).keys_in_doubt, 0);
+    assert_eq!(ask(&mut world, 0, 0, "HINCRBY h b 1"), ":2\r\n");
+}
+
+#[test]
+fn a_replica_that_has_evicted_a_key_does_not_take_a_concurrent_creation_for_all_of_it() {
+    // The first node has the first turn to log an image.
+    let mut world = evicting(&[1, 1, 1]);
+    isolate(&mut world, 2);
+    ask(&mut world, 0, 0, "INCRBY n 1;PEXPIRE n 600000");
+    assert_eq!(ask(&mut world, 2, 2, "INCRBY n 2;PEXPIRE n 800000"), ":2\r\n:1\r\n");
+    assert!(world.evict_key(0, b"n"));
+    world.cuts.clear();
+    assert_eq!((keys(&mut world).len(), values(&mut world, "n")), (1, vec!["3".to_owned(); 3]));
+}
