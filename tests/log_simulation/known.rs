@@ -6,9 +6,9 @@
 use crate::cost::Cause;
 use crate::faults::Fault;
 use crate::features::Feature;
-use crate::model::{Level, Request, Rules};
+use crate::model::{Level, Request};
 use crate::progress::Attempt;
-use crate::schedule::{FIRST_WITH_CHANGES, Run, WITH_DATABASES};
+use crate::schedule::Run;
 use crate::verdict::{KeyCase, Kind};
 
 pub struct Known {
@@ -17,7 +17,7 @@ pub struct Known {
     kinds: &'static [Kind],
     applies: fn(&Evidence<'_>) -> bool,
     /// The features and the faults of the seeds that show it soonest, and the seed at which the search begins.
-    /// `None`: a test in `cost::cases` fails when the fault is gone.
+    /// `None`: a test in `cost::cases` or `lacking` fails when the fault is gone.
     pub example: Option<(&'static [Feature], &'static [Fault], u64)>,
 }
 
@@ -34,14 +34,7 @@ pub const KNOWN: &[Known] = &[
         description: "The leader touches a key in one batch, and decides in the next one. A policy that evicts at random can act between.",
         kinds: &[Kind::Value],
         applies: |evidence| evidence.is_evicted_during_write(),
-        example: Some((&[Feature::BrokenMinority, Feature::ShortDeadlines, Feature::Eviction], &[], 75)),
-    },
-    Known {
-        name: "new cluster lets a request overtake a write",
-        description: "A new cluster uses the oldest version at first, in which a forwarded call does not name the writes before it.",
-        kinds: &[Kind::Value],
-        applies: |evidence| evidence.is_early_own_key(),
-        example: Some((&[Feature::EachQuorum, Feature::OwnKeys], &[], FIRST_WITH_CHANGES + WITH_DATABASES + 11)),
+        example: None,
     },
     Known {
         name: "earlier write wins after an overflow",
@@ -110,13 +103,6 @@ impl Evidence<'_> {
     /// Returns true for a slow reply, and for an error with this text.
     fn is_slow_or(&self, text: &str) -> bool {
         self.attempt.is_some_and(|attempt| attempt.error.as_ref().is_none_or(|error| error.contains(text)))
-    }
-
-    /// Returns true for a connection's own key of the first seconds whose final value is right, so that only a reply is wrong.
-    fn is_early_own_key(&self) -> bool {
-        self.key.is_some_and(|case| {
-            case.key.rules == Rules::OwnWrites && case.key.history[0].began < 4000 && case.follows_conflict_rules()
-        })
     }
 
     /// Returns true if the replicas agree, and the key was evicted while a quorum request was in progress.

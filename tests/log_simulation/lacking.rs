@@ -1,5 +1,7 @@
 //! Replicas that lack a key which they may have evicted.
 
+use std::collections::BTreeSet;
+
 use dynomite_tests::resp::words;
 
 use crate::datastore::Policy;
@@ -71,4 +73,21 @@ fn a_replica_that_has_evicted_a_key_does_not_take_a_concurrent_creation_for_all_
     assert!(world.evict_key(0, b"n"));
     world.cuts.clear();
     assert_eq!((keys(&mut world).len(), values(&mut world, "n")), (1, vec!["3".to_owned(); 3]));
+}
+
+/// The example of a row of `known`, which is too rare for a search among seeds. Delete the row when this test fails.
+#[test]
+fn a_key_that_is_evicted_between_its_touch_and_its_write_still_starts_anew() {
+    let reply_after = |steps| {
+        let mut world = evicting(&[3]);
+        let leader = world.leader().unwrap();
+        ask(&mut world, leader, 0, &format!("{QUORUM};SET n 5"));
+        world.send(leader, 0, &words("INCR n"));
+        world.run(steps);
+        assert!(world.evict_key(leader, b"n"));
+        world.run(500);
+        replies(&mut world, 0)
+    };
+    let replies: BTreeSet<String> = (0..10).map(reply_after).collect();
+    assert_eq!(replies, [":1\r\n", ":6\r\n"].map(str::to_owned).into());
 }

@@ -260,12 +260,6 @@ impl KeyCase<'_> {
         })
     }
 
-    /// Returns true if the final values are right, whatever the replies were.
-    pub fn follows_conflict_rules(&self) -> bool {
-        let (history, _) = self.history();
-        self.replicas.iter().all(|one| model::allows(&history, Rules::Conflicts, &one.outcome))
-    }
-
     fn judge(&self, verdict: &mut Verdict) {
         let (history, rules) = self.history();
         let writes = || history.iter().filter(|request| request.reply.is_some() && !request.is_read());

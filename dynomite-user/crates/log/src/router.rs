@@ -3,6 +3,7 @@
 //! A call goes to another node only when it is certain that it was not executed: it has bounced, or a later term has begun without
 //! it. It goes to the same process again when the way there changes, because `ExecutedCalls` makes that harmless.
 
+mod acknowledged;
 mod applying;
 mod choice;
 mod deadlines;
@@ -27,6 +28,7 @@ use crate::entry::Term;
 use crate::message::{Message, Route, WaitStep};
 use crate::position::{NodeId, Vector};
 use crate::replica::{Job, Replica};
+use acknowledged::Acknowledged;
 use choice::{Choice, choose};
 pub use waits::ends_a_wait;
 
@@ -116,8 +118,7 @@ pub struct Router {
     sent: BTreeMap<u64, u64>,
     applying: Vec<u64>,
     calls_sent: u64,
-    /// The entries behind the writes that this node has acknowledged at `Level::One`. A leader need not have those.
-    acknowledged: Vector,
+    acknowledged: Acknowledged,
     pub jobs: VecDeque<Job>,
     /// The scripts that other nodes have got on their present links.
     scripts_sent: BTreeSet<(NodeId, Sha)>,
@@ -218,7 +219,7 @@ impl Router {
         // The replica that executes the call must have the earlier writes of its client, and whatever has woken a blocking command.
         let mut after = task.route.as_ref().and_then(Route::after).cloned().unwrap_or_default();
         if let (Choice::Final(..) | Choice::Home(_), Some(replica)) = (choice, replica) {
-            after.join(&replica.available_part(&self.acknowledged));
+            after.join(&replica.available_part(self.acknowledged.entries()));
         }
         if let (Choice::Execute(_) | Choice::Final(..), Some(replica)) = (choice, replica) {
             if task.call.is_cached && matches!(choice, Choice::Final(..)) {
@@ -240,6 +241,10 @@ impl Router {
                 task.deadline = cx.now + Duration::from_millis(task.call.timeout.into());
             }
         }
+        let choice = match choice {
+            Choice::Home(to) if self.acknowledged.may_be_overtaken(&after, to, cx) => Choice::Wait(Failure::NoReplica),
+            choice => choice,
+        };
         let (to, route, term) = match choice {
             Choice::Wait(failure) => {
                 self.has_waiting = true;
@@ -284,7 +289,7 @@ impl Router {
     fn finish(&mut self, number: u64, outcome: Outcome, applied: Vector, cx: &mut Context) {
         let Some(task) = self.close(number, cx) else { return };
         if outcome.is_ok() && task.call.has_writes && task.call.level == Level::One && task.is_acknowledged_here() {
-            self.acknowledged.join(&applied);
+            self.acknowledged.add(&applied);
         }
         // The client learns the cause that its operator can remove.
         let outcome = outcome.map_err(|failure| match failure {
@@ -337,6 +342,9 @@ impl Router {
         }
         task.blocking.iter_mut().for_each(|blocking| blocking.step = None);
         let is_from_home = matches!(before, State::Sent { is_home: true, .. });
+        if let State::Sent { to, is_home: true, .. } = before {
+            self.acknowledged.on_answer(to, &applied, cx);
+        }
         if let Some(blocking) = &mut task.blocking {
             let is_empty = |replies: &Replies| {
                 matches!(&replies.frames[..], b"*-1\r\n" | b"$-1\r\n")

@@ -1,0 +1,47 @@
+//! The writes that this node has acknowledged at `Level::One`. A leader need not have them, and no later call may overtake them.
+
+use std::collections::BTreeMap;
+
+use crate::message::Fitness;
+use crate::position::{NodeId, Vector};
+use crate::rules::Rule;
+use crate::version::Version;
+use crate::view::View;
+
+#[derive(Clone, Default)]
+pub struct Acknowledged {
+    entries: Vector,
+    /// In the oldest version: those that another replica has acknowledged first, and names in its later calls.
+    through: BTreeMap<NodeId, Vector>,
+}
+
+impl Acknowledged {
+    pub fn entries(&self) -> &Vector {
+        &self.entries
+    }
+
+    pub fn add(&mut self, entries: &Vector) {
+        self.entries.join(entries);
+    }
+
+    /// Another replica has answered a call for which it has chosen the executor.
+    pub fn on_answer(&mut self, home: NodeId, entries: &Vector, view: &View) {
+        if view.version < Version::HISTORIES {
+            self.through.entry(home).or_default().join(entries);
+        }
+    }
+
+    /// In the oldest version, a call for which `home` chooses the executor cannot name the entries that it follows. Returns
+    /// true while a replica that `home` may choose lacks one of them.
+    pub fn may_be_overtaken(&self, after: &Vector, home: NodeId, view: &View) -> bool {
+        let named = |origin| self.through.get(&home).map_or(0, |entries| entries.get(origin));
+        let lacks = |id: NodeId| {
+            view.peers.report(id, view.now).is_some_and(|report| {
+                let least = if report.is_leader { Fitness::Behind } else { Fitness::Fit };
+                view.peers.fitness(id, view.now) >= least
+                    && after.iter().any(|(origin, last)| last > named(origin).max(report.applied.get(origin)))
+            })
+        };
+        view.version < Version::HISTORIES && Rule::After.holds() && view.members.group().any(lacks)
+    }
+}
