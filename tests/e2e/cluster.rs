@@ -21,6 +21,7 @@ mod load;
 mod log;
 mod log_choice;
 mod log_convergence;
+mod log_digits;
 mod log_histories;
 mod log_refusals;
 mod log_removals;

@@ -6,6 +6,7 @@
 //! A write of another replica is left out only if the datastore does not know its command. Otherwise the whole batch waits,
 //! because the log may have the last copy of that write.
 
+mod rereads;
 mod script;
 mod sets;
 
@@ -22,6 +23,7 @@ use dynomite_protocol::resp::{encode, transaction};
 use dynomite_protocol::{Database, Databases, Flags, Refusal, Request, Scanned};
 
 use crate::settings::Names;
+use rereads::Rereads;
 use sets::Sets;
 
 /// Passes each request to `act`, up to the first invalid one.
@@ -70,6 +72,8 @@ pub struct Batch {
     /// Only the first attempt joins SETs, so that a refusal concerns one command.
     sets: Sets,
     is_scripted: bool,
+    /// `Some`: the script has run, and some of its reads are repeated.
+    rereads: Option<Box<Rereads>>,
     scanner: ReplyScanner,
     /// The replies that have come so far, counting that to MULTI.
     received: usize,
@@ -79,7 +83,7 @@ pub struct Batch {
 
 pub enum Progress<'a> {
     Incomplete,
-    /// The datastore has executed nothing. `send` has another form of the batch.
+    /// `send` has another form of the batch, of which the datastore has executed nothing, or reads that complete it.
     Again,
     /// The datastore has executed nothing, and the batch must wait until this error ends.
     Refused(String),
@@ -231,6 +235,9 @@ impl Batch {
     }
 
     pub fn send(&mut self, out: &mut Vec<u8>) {
+        if let Some(rereads) = &self.rereads {
+            return out.extend_from_slice(rereads.commands());
+        }
         (self.received, self.errors) = (0, Vec::new());
         if !self.is_sent_as_pushed() {
             self.sets = Sets::default();
@@ -249,6 +256,9 @@ impl Batch {
 
     /// Reads replies. Returns how many bytes it has used.
     pub fn receive<'a>(&mut self, inbox: &'a [u8]) -> (usize, Progress<'a>) {
+        if let Some(rereads) = &mut self.rereads {
+            return rereads.receive(inbox);
+        }
         let before_result = if self.is_scripted { 0 } else { self.count_sent() + 1 };
         let mut used = 0;
         loop {
@@ -262,7 +272,13 @@ impl Batch {
             };
             used += reply.len();
             match (self.received, reply[0]) {
-                (received, _) if received == before_result => return (used, self.on_result(reply)),
+                (received, _) if received == before_result => {
+                    let progress = self.on_result(reply);
+                    if let (Progress::Executed(replies), true) = (&progress, self.is_scripted) {
+                        self.rereads = Rereads::of(self, replies).map(Box::new);
+                    }
+                    return (used, if self.rereads.is_some() { Progress::Again } else { progress });
+                }
                 // Without MULTI the commands are executed one by one.
                 (0, b'-') => return (used, Progress::Broken),
                 (received, b'-') => self.errors.push((received - 1, reply.to_vec())),

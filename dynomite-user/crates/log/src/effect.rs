@@ -15,7 +15,7 @@ use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::{dump, encode, learned};
 use serde::{Deserialize, Serialize};
 
-pub use reply::{Value, integer};
+pub use reply::{Value, integer, is_rounded};
 pub use streams::consumers;
 
 /// The results of a probe, which is the reply to PEXPIRETIME. -1 is a key without a deadline, and other values are deadlines.

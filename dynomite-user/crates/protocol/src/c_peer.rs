@@ -19,6 +19,9 @@ const ENVELOPE: &str = include_str!("c_reply.lua");
 
 /// Executes the command given in its arguments.
 const SCRIPT: &[u8] = b"return redis.pcall(unpack(ARGV))";
+/// The same for a time, which can have more digits than a number of Lua.
+const TIME_SCRIPT: &[u8] = b"local r=redis.pcall(unpack(ARGV)) \
+    return type(r)=='number' and r>=2^53 and {err='ERR Dynomite: a C node cannot return so late a time'} or r";
 /// Limit of Lua's stack.
 const SCRIPT_ARGS_MAX: u32 = 6000;
 
@@ -67,7 +70,8 @@ pub fn wrap(request: &Request<'_>, out: &mut Vec<u8>) {
     out.reserve(request.frame.len() + 256);
     encode::array_head(3 + keys + request.args as usize, out);
     encode::bulk(b"eval", out);
-    encode::bulk(SCRIPT, out);
+    let is_time = request.command.has(Flags::SECONDS) || request.command.has(Flags::MILLISECONDS);
+    encode::bulk(if is_time { TIME_SCRIPT } else { SCRIPT }, out);
     encode::bulk(keys.to_string().as_bytes(), out);
     request.keys().for_each(|key| encode::bulk(key, out));
     request.arguments().for_each(|argument| encode::bulk(argument, out));

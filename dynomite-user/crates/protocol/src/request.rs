@@ -2,6 +2,7 @@
 //! Owns: nothing. Knows nothing of: where it comes from and where it goes.
 
 use super::commands::{Command, Keys};
+use super::resp::head::canonical;
 use super::{Protocol, keys};
 use crate::syntax::arguments::Arguments;
 use crate::syntax::line::Words;
@@ -71,6 +72,13 @@ impl<'a> Request<'a> {
             Keys::None | Keys::At(_) => KeysOf::One(self.key),
             keys => keys::walk(keys, self.args as usize, self.arguments()).map_or(KeysOf::One(None), KeysOf::Many),
         }
+    }
+
+    /// Returns true if a script is followed by a number of keys, and by so many arguments. A datastore refuses any other script
+    /// before it compiles it.
+    pub fn has_valid_key_count(&self) -> bool {
+        let count = self.argument(2).and_then(canonical).and_then(|count| u64::try_from(count).ok());
+        count.is_some_and(|count| count + 3 <= u64::from(self.args))
     }
 
     /// Returns true if the request names more than one key, even if they are equal.

@@ -22,6 +22,11 @@ pub fn integer(reply: &[u8]) -> Option<i64> {
     }
 }
 
+/// Returns true if Lua may have rounded this integer. Its numbers have 53 bits.
+pub fn is_rounded(number: i64) -> bool {
+    number.unsigned_abs() >= 1 << 53
+}
+
 impl<'a> Value<'a> {
     /// An invalid reply is `Null`.
     pub fn of(reply: &'a [u8]) -> Value<'a> {

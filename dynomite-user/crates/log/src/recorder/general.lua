@@ -85,7 +85,11 @@ local function dyno_write(call, before, after, ...)
   end
   local reply = call(...)
   if type(reply) == 'table' and reply.err then return reply end
-  if key then
+  -- Lua has rounded the amount that this INCREX has added, so the record has the result.
+  if after == 't' and type(reply) == 'table' and type(reply[2]) == 'number' and math.abs(reply[2]) >= 2 ^ 53 then
+    dyno_record({true, false, {redis.call('PEXPIRETIME', key), redis.call('DUMP', key) or false}, 'RESTORE', key, '0', ''})
+    return reply
+  elseif key then
     record[3] = {redis.call('PEXPIRETIME', key), after ~= 't' and redis.call('DUMP', key) or false}
   elseif words then
     local later = after ~= 'a' and dyno_numbers(after, words, before == '1' and {probes} or probes)
@@ -104,7 +108,7 @@ local function dyno_changes(call, ...)
   local reply = call(...)
   for at, key in ipairs(keys) do
     local after = before[at] and read(key[1])
-    if after and (after[1] ~= before[at][1] or after[2] ~= before[at][2]) then
+    if after and (after[1] ~= before[at][1] or after[1] >= 2 ^ 53 or after[2] ~= before[at][2]) then
       dyno_record({true, false, after, 'RESTORE', key[1], '0', ''})
     end
   end

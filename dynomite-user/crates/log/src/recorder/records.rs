@@ -17,10 +17,10 @@ use rmpv::ValueRef as Packed;
 use rmpv::decode::read_value_ref;
 
 use crate::batch::each_request;
-use crate::effect::Value;
 use crate::effect::forms::{Execution, Form};
+use crate::effect::{Value, is_rounded};
 
-/// Appends the effects of recorded writes. Returns the keys whose effects are unknown.
+/// Appends the effects of recorded writes. Returns the keys whose effects are unknown or inexact.
 pub fn write_effects(records: &[Value<'_>], out: &mut Vec<u8>) -> Vec<Vec<u8>> {
     let (mut unknown, mut frame, mut reply) = (Vec::new(), Vec::new(), Vec::new());
     let mut elements = records.iter().filter_map(Value::text);
@@ -46,9 +46,9 @@ pub fn write_effects(records: &[Value<'_>], out: &mut Vec<u8>) -> Vec<Vec<u8>> {
                 let numbers = [2, 3].map(|at| list(later(at)).iter().filter_map(integer).collect());
                 let removed = list(later(4)).iter().map(|end| list(end).iter().filter_map(text).collect()).collect();
                 is_in_table = true;
-                if !(Execution { request, form, reply: &reply, probes, deadline, dump, numbers, removed })
-                    .write_effects(out)
-                {
+                let execution = Execution { request, form, reply: &reply, probes, deadline, dump, numbers, removed };
+                // Only an image has the last digits of a deadline that is hundreds of millennia away.
+                if !execution.write_effects(out) || deadline.is_some_and(is_rounded) {
                     unknown.extend(request.keys().map(<[u8]>::to_vec));
                 }
             });

@@ -440,10 +440,8 @@ fn plan_script(
     cx: &mut Context,
 ) -> Planned {
     let (mut words, is_resp3): (Vec<&[u8]>, _) = (request.arguments().collect(), call.is_resp3);
-    let keys = words.get(2).and_then(|keys| str::from_utf8(keys).ok()?.parse::<usize>().ok());
-    let has_keys = keys.is_some_and(|keys| keys <= words.len() - 3);
+    let has_keys = request.has_valid_key_count();
     let digest = match request.command.script {
-        // The datastore refuses a wrong number of keys before it compiles the script.
         ScriptUse::Text => has_keys.then(|| cx.recorder.remember(words[1])),
         ScriptUse::Digest => Sha::try_from(words[1].to_ascii_lowercase()).ok(),
         _ => None,

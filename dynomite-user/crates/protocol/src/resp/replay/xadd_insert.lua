@@ -28,12 +28,13 @@ redis.call('XSETID', key, last)
 if #ids > 0 then redis.call('XDEL', key, unpack(ids)) end
 -- Since Redis 7.2 the last id cannot be set below that of a deleted entry.
 redis.pcall('XSETID', key, last, 'MAXDELETEDID', '0-1')
-local millis, number = string.match(id, '(%d+)-(%d+)')
-if number == '0' then
-  redis.call('XSETID', key, string.format('%.0f-18446744073709551615', millis - 1))
-else
-  redis.call('XSETID', key, string.format('%s-%.0f', millis, number - 1))
+-- Subtracts 1 digit by digit, because Lua rounds large numbers.
+local function previous(digits)
+  local head, digit, zeros = string.match(digits, '^(%d-)([1-9])(0*)$')
+  return head .. (digit - 1) .. string.rep('9', #zeros)
 end
+local millis, number = string.match(id, '(%d+)-(%d+)')
+redis.call('XSETID', key, number == '0' and previous(millis) .. '-18446744073709551615' or millis .. '-' .. previous(number))
 add({})
 for _, entry in ipairs(later) do redis.call('XADD', key, entry[1], unpack(entry[2])) end
 redis.call('XSETID', key, last)

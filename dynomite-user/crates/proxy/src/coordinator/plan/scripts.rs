@@ -106,14 +106,9 @@ impl Coordinator {
 
     pub(crate) fn remember_script(&mut self, request: &Request<'_>) {
         let is_mode = |word: &[u8]| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async");
-        let is_key_count = |word: &[u8]| {
-            let count = str::from_utf8(word).ok().and_then(|word| word.parse::<u32>().ok());
-            count.is_some_and(|count| u64::from(count) + 3 <= u64::from(request.args))
-        };
         match (request.command.script, request.argument(1), request.argument(2)) {
             _ if request.command.kind == Kind::Read && !self.has_log() => {}
-            // The datastore refuses a wrong number of keys before it compiles the script.
-            (ScriptUse::Text, _, count) if !count.is_some_and(is_key_count) => {}
+            (ScriptUse::Text, ..) if !request.has_valid_key_count() => {}
             (ScriptUse::Text, Some(text), _) | (ScriptUse::Load, _, Some(text)) => {
                 self.control.requests.scripts().insert(text);
             }
