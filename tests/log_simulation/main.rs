@@ -18,6 +18,8 @@ mod conditions;
 mod copies;
 mod cost;
 mod datastore;
+#[cfg(test)]
+mod deletions;
 mod disk;
 #[cfg(test)]
 mod extensions;

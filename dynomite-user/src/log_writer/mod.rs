@@ -59,6 +59,8 @@ pub trait Surroundings: Send {
     fn dial_node(&self, id: NodeId, attempt: u32) -> Option<(Stream, Vec<u8>)>;
     fn dial_datastore(&mut self) -> io::Result<Stream>;
     fn answer(&self, answers: Vec<(Caller, Outcome)>);
+    /// Tells the clients that cache these keys to forget them.
+    fn invalidate(&self, keys: Arc<[Key]>);
     /// When this returns, nothing reads a datastore that is not readable.
     fn set_readable(&mut self, is_readable: bool);
     fn show(&mut self, status: Status);
@@ -434,6 +436,9 @@ impl Thread {
         let has_lost_link = self.links.send(output.messages, &mut self.writer, self.now);
         if !output.answers.is_empty() {
             self.surroundings.answer(output.answers);
+        }
+        if !output.invalidated.is_empty() {
+            self.surroundings.invalidate(output.invalidated.iter().map(|key| Key::from(&key[..])).collect());
         }
         is_lost || has_lost_link
     }

@@ -8,7 +8,9 @@ use dynomite_tests::datastore::with_newer;
 use dynomite_tests::resp::words;
 use dynomite_tests::{Client, Cluster, Datastore, Node, NodeOptions, SetOnDrop, Shape, Value, until};
 
+use super::eviction::evict;
 use super::log_choice::{add, gossiping, start};
+use super::log_rings::at_quorum;
 
 /// A client with a cache, as libraries have one.
 struct Caching {
@@ -121,6 +123,36 @@ fn caches_follow_writes_with_the_log() {
 #[test]
 fn caches_follow_writes_with_newer_datastores() {
     with_newer(|| start(Shape::log(1, 2, 1).line("read_consistency: dc_quorum")).iter().for_each(caches_follow_writes));
+}
+
+/// A direct DEL at both followers stands for their evictions.
+#[test]
+fn a_cache_hears_of_the_end_of_a_key_that_its_rack_has_evicted() {
+    let Some(cluster) = start(at_quorum(Shape::log(1, 3, 1))) else { return };
+    evict(&cluster, "maxmemory 100mb maxmemory-policy allkeys-lru");
+    let leader = cluster.until_led();
+    let followers = [1, 2].map(|step| (leader + step) % 3);
+    let mut writer = cluster.client(leader);
+    for (options, end) in
+        [("", "DEL k"), ("bcast", "UNLINK k"), ("", "GETDEL k"), ("", "PEXPIRE k 20"), ("", "FLUSHDB")]
+    {
+        assert_eq!(writer.ask("SET k v"), Value::ok());
+        cluster.until_equal();
+        followers.iter().for_each(|at| assert_eq!(cluster.datastores()[*at].ask("DEL k"), Value::Integer(1)));
+        let mut caching = Caching::new(cluster.client(followers[0]), options);
+        assert_eq!(caching.get("k"), "v");
+        assert!(!writer.ask(end).is_error());
+        until(end, || caching.get("k") != "v");
+    }
+    let mut caching = Caching::new(cluster.client(followers[0]), "");
+    assert_eq!(writer.ask("SET kept v"), Value::ok());
+    cluster.until_equal();
+    followers.iter().for_each(|at| _ = cluster.datastores()[*at].ask("DEL kept"));
+    until("the rack has the key again, and the client caches it", || {
+        assert_eq!(caching.get("kept"), "v");
+        let is_back = cluster.datastores()[followers[0]].ask("GET kept").text() == "v";
+        is_back && caching.ask("PING").text() == "PONG" && caching.cache.contains_key("kept")
+    });
 }
 
 #[test]

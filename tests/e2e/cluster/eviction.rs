@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use dynomite_tests::resp::words;
+use dynomite_tests::datastore::with_newer;
+use dynomite_tests::resp::{request, words};
 use dynomite_tests::until::holds_within;
 use dynomite_tests::{Client, Cluster, Shape, Value, until};
 
 use super::log_choice::start;
 
 /// Sets the policy, and waits until the writers have read it.
-fn evict(cluster: &Cluster, setting: &str) {
+pub fn evict(cluster: &Cluster, setting: &str) {
     for mut datastore in cluster.datastores() {
         assert_eq!(datastore.ask(&format!("CONFIG SET {setting}")), Value::ok());
     }
@@ -70,6 +71,29 @@ fn an_evicted_key_returns_with_its_next_write_at_dc_one() {
         assert!(!cluster.client(0).ask("INCR n").is_error());
         until("all have the sum", || cluster.datastores().iter_mut().all(|one| one.ask("GET n").text() == "101"));
     }
+}
+
+#[test]
+fn a_newer_deletion_reaches_the_replica_that_has_kept_the_key() {
+    with_newer(|| {
+        let Some(cluster) = start(Shape::log(1, 2, 1)) else { return };
+        evict(&cluster, "maxmemory 100mb maxmemory-policy allkeys-lru");
+        let (leader, mut client) = (cluster.until_led(), cluster.client(0));
+        let cases = [("SET k v", "DELEX k IFEQ v"), ("SET k v", "DELIFEQ k v"), ("HSET k f v", "HGETDEL k FIELDS 1 f")];
+        let is_known =
+            |(_, line): &(&str, &str)| !cluster.datastores()[0].ask(&format!("COMMAND GETKEYS {line}")).is_error();
+        for (creation, deletion) in cases.into_iter().filter(is_known) {
+            let script = ["EVAL", "return redis.call(unpack(ARGV))", "1", "k"].into_iter().chain(deletion.split(' '));
+            for frame in [words(deletion), request(script)] {
+                assert!(!client.ask(creation).is_error());
+                cluster.until_equal();
+                assert_eq!(cluster.datastores()[leader].ask("DEL k"), Value::Integer(1));
+                client.send(&frame);
+                assert!(!client.reply().is_error(), "{deletion}");
+                until(deletion, || cluster.datastores().iter_mut().all(|one| one.ask("EXISTS k") == Value::Integer(0)));
+            }
+        }
+    });
 }
 
 #[test]

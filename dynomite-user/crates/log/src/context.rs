@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dynomite_ring::TokenSet;
 
+use crate::cached_reads::CachedReads;
 use crate::call::{Caller, Outcome};
 use crate::executed::ExecutedCalls;
 use crate::message::{Envelope, Message};
@@ -33,6 +34,7 @@ pub struct ShardOutput {
     /// Calls that were made for the shard before it was divided, and were not executed.
     /// Each has its `Call::is_repeated`.
     pub moved: Vec<(Caller, bool)>,
+    pub invalidated: Vec<Bytes>,
 }
 
 /// The news of the replica for the router.
@@ -60,6 +62,7 @@ pub struct Context {
     pub names: Arc<Names>,
     pub recorder: Recorder,
     pub calls: ExecutedCalls,
+    pub cached_reads: CachedReads,
     pub watches: Watches,
     pub waiters: Waiters,
 }
@@ -88,6 +91,7 @@ impl Context {
             names,
             recorder,
             calls: ExecutedCalls::default(),
+            cached_reads: CachedReads::default(),
             watches: Watches::new(0),
             waiters: Waiters::default(),
         }

@@ -3,6 +3,7 @@
 
 pub mod fields;
 pub mod forms;
+pub mod misses;
 pub mod removals;
 mod reply;
 pub mod streams;

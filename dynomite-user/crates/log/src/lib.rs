@@ -9,7 +9,7 @@
 //! | module | job |
 //! |---|---|
 //! | `position`, `entry`, `effect`, `store` | the log in memory |
-//! | `call`, `router`, `executed` | a client's requests, the replica that executes them, and their repetitions |
+//! | `call`, `router`, `executed`, `cached_reads` | a client's requests, the replica that executes them, and their repetitions |
 //! | `replica`, `batch`, `scan`, `marker`, `recorder` | the transactions on this node's datastore |
 //! | `merge`, `dirty` | concurrent writes, and keys that need a copy |
 //! | `history`, `identity`, `phase` | whose data count, and what a datastore is good for |
@@ -18,6 +18,7 @@
 //! | `message`, `peers`, `record`, `version` | the wire and the disk |
 
 mod batch;
+mod cached_reads;
 pub mod call;
 mod context;
 mod dirty;

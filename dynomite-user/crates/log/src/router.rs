@@ -341,6 +341,9 @@ impl Router {
             self.sent.remove(&id);
         }
         task.blocking.iter_mut().for_each(|blocking| blocking.step = None);
+        if let (State::Sent { to, .. }, Ok(replies), Some(replica)) = (&before, &outcome, replica) {
+            replica.on_remote_read(&task.call, replies, *to, cx);
+        }
         let is_from_home = matches!(before, State::Sent { is_home: true, .. });
         if let State::Sent { to, is_home: true, .. } = before {
             self.acknowledged.on_answer(to, &applied, cx);

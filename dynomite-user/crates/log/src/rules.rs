@@ -15,6 +15,8 @@ pub enum Rule {
     Redo,
     /// A late effect that does not commute makes its key dirty.
     Doubt,
+    /// A deletion is logged although its replica has evicted the key.
+    Deletion,
     /// A replica compares what it finds under a key with what the origin found.
     Probe,
     /// The effects that an image does not contain are merged into it.

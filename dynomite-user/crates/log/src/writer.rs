@@ -30,6 +30,7 @@ mod versions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use dynomite_base::Moment;
 use smallvec::SmallVec;
 
@@ -58,6 +59,8 @@ pub struct Output {
     /// Each with the node to whose link it is written.
     pub messages: Vec<(NodeId, Envelope)>,
     pub answers: Vec<(Caller, Outcome)>,
+    /// Keys, without their databases, that clients must not cache although the datastore reports no change of them.
+    pub invalidated: Vec<Bytes>,
 }
 
 /// Each shard has files of its own.
@@ -204,6 +207,7 @@ impl Writer {
         self.out.closes_datastore |= out.closes_datastore;
         self.send_to_datastore(Some(id), out.to_datastore);
         self.out.messages.append(&mut out.messages);
+        self.out.invalidated.append(&mut out.invalidated);
         out.answers.into_iter().for_each(|(caller, outcome)| self.on_answer(caller, Some(outcome)));
         out.moved.into_iter().for_each(|(caller, is_repeated)| self.on_moved(caller, is_repeated));
     }

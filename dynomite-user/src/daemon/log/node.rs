@@ -7,9 +7,11 @@ use dynomite_base::{Address, ConfiguredAddress};
 use dynomite_log::call::{Caller, Outcome};
 use dynomite_log::{NodeId, Remainder, Ring, Status};
 use dynomite_mode::NodeOfLog;
+use dynomite_protocol::Key;
 use dynomite_proxy::connection::peers::member;
 use dynomite_proxy::connection::perform::IoSettings;
 use dynomite_ring::Topology;
+use dynomite_state::caching::CacheNews;
 use dynomite_tls::{Connector, ToMember, reason};
 
 use crate::daemon::cluster::Cluster;
@@ -97,6 +99,10 @@ impl Surroundings for ConnectedNode {
 
     fn answer(&self, answers: Vec<(Caller, Outcome)>) {
         answer(&self.cluster, answers);
+    }
+
+    fn invalidate(&self, keys: Arc<[Key]>) {
+        self.cluster.control.caching.tell(CacheNews::Changed(None, Some(keys)));
     }
 
     fn set_readable(&mut self, is_readable: bool) {

@@ -10,6 +10,7 @@ use dynomite_protocol::resp::options;
 use dynomite_protocol::{Command, Flags, Keys, PopFrom, Replay, Request};
 use smallvec::SmallVec;
 
+use super::misses::{self, Evicting};
 use super::{ABSENT, Effect, Head, Kind, UNPROBED, Value, fields, integer, removals, streams};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -217,10 +218,13 @@ pub struct Execution<'a> {
 
 impl Execution<'_> {
     /// Appends the effects. Returns false if an observation is missing, so that the keys need an image.
-    pub fn write_effects(mut self, out: &mut Vec<u8>) -> bool {
+    pub fn write_effects(mut self, evicting: Option<Evicting>, out: &mut Vec<u8>) -> bool {
         let (request, form) = (self.request, self.form);
         let is_conditional = facts_of(request.command).1;
         if form == Form::Nothing || self.reply.starts_with(b"-") || is_conditional && integer(self.reply) != Some(1) {
+            return true;
+        }
+        if evicting.is_some_and(|evicting| misses::write_effects(&mut self, evicting, out)) {
             return true;
         }
         let key = request.key.unwrap_or_default();

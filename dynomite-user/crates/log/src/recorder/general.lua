@@ -110,6 +110,9 @@ local function dyno_changes(call, ...)
     local after = before[at] and read(key[1])
     if after and (after[1] ~= before[at][1] or after[1] >= 2 ^ 53 or after[2] ~= before[at][2]) then
       dyno_record({true, false, after, 'RESTORE', key[1], '0', ''})
+    elseif after and reply == 0 and after[1] == -2 and string.find(' delex delifeq ', ' ' .. string.lower((...)) .. ' ', 1, true) then
+      -- `effect/misses.rs` treats both commands in the same way.
+      dyno_record({false, false, false, 'GETDEL', key[1]})
     end
   end
   return reply

@@ -18,10 +18,11 @@ use rmpv::decode::read_value_ref;
 
 use crate::batch::each_request;
 use crate::effect::forms::{Execution, Form};
+use crate::effect::misses::Evicting;
 use crate::effect::{Value, is_rounded};
 
 /// Appends the effects of recorded writes. Returns the keys whose effects are unknown or inexact.
-pub fn write_effects(records: &[Value<'_>], out: &mut Vec<u8>) -> Vec<Vec<u8>> {
+pub fn write_effects(records: &[Value<'_>], evicting: Option<Evicting>, out: &mut Vec<u8>) -> Vec<Vec<u8>> {
     let (mut unknown, mut frame, mut reply) = (Vec::new(), Vec::new(), Vec::new());
     let mut elements = records.iter().filter_map(Value::text);
     while let Some(Ok(packed)) = elements.next().map(|mut element| read_value_ref(&mut element)) {
@@ -48,7 +49,7 @@ pub fn write_effects(records: &[Value<'_>], out: &mut Vec<u8>) -> Vec<Vec<u8>> {
                 is_in_table = true;
                 let execution = Execution { request, form, reply: &reply, probes, deadline, dump, numbers, removed };
                 // Only an image has the last digits of a deadline that is hundreds of millennia away.
-                if !execution.write_effects(out) || deadline.is_some_and(is_rounded) {
+                if !execution.write_effects(evicting, out) || deadline.is_some_and(is_rounded) {
                     unknown.extend(request.keys().map(<[u8]>::to_vec));
                 }
             });

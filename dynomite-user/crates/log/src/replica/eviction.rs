@@ -2,7 +2,7 @@
 //! So one eviction resets no counter and frees no lock at a quorum level.
 //!
 //! One batch touches the keys, which also makes them the last ones to be evicted. A missing key is asked for like any key that the
-//! replica lacks, and the decision waits for the answer.
+//! replica lacks, and the decision waits for the answer. The keys of `cached_reads` take the same way.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,16 +12,20 @@ use dynomite_base::Moment;
 use dynomite_protocol::resp::dump::Format;
 use dynomite_protocol::resp::info_fields::{evicts, value_of};
 use dynomite_protocol::resp::learned;
-use dynomite_protocol::{Kind, Request, Routing, Stateful};
+use dynomite_protocol::{Database, Kind, Request, Routing, Stateful};
 
 use super::Replica;
 use super::copying::Reading;
 use super::execute::Job;
 use super::flight::Flight;
 use crate::batch::{Frames, each_request};
-use crate::call::needs_leader;
+use crate::call::{Call, Replies, needs_leader};
+use crate::context::Context;
+use crate::dirty::{ANSWER_TIMEOUT, DirtyKey};
 use crate::effect::forms::Form;
+use crate::effect::misses::Evicting;
 use crate::effect::{integer, name_in};
+use crate::position::NodeId;
 use crate::view::View;
 
 /// An operator may change the policy at any time.
@@ -51,6 +55,10 @@ pub enum Search {
 impl Eviction {
     pub fn may_have_evicted(&self) -> bool {
         self.may_have_evicted
+    }
+
+    pub fn evicting(&self, view: &View) -> Option<Evicting> {
+        self.may_have_evicted.then_some(Evicting(view.wall_micros / 1000))
     }
 
     pub fn evicts_marker(&self) -> bool {
@@ -102,10 +110,18 @@ impl Replica {
         }
     }
 
-    /// Adds the commands that find the missing keys of new decisions. These jobs wait for a later batch.
-    pub(super) fn plan_search(&mut self, flight: &mut Flight, jobs: &mut VecDeque<Job>, view: &View) {
+    /// Another replica has answered a call. While this one's datastore is not read, its clients cache nothing.
+    pub fn on_remote_read(&self, call: &Call, replies: &Replies, from: NodeId, cx: &mut Context) {
+        if call.is_cached && self.eviction.may_have_evicted && cx.members.is_owner(cx.id) && self.is_readable(cx) {
+            cx.cached_reads.add(call, &replies.frames, from);
+        }
+    }
+
+    /// Adds the commands that find the missing keys of cached reads and of new decisions. These jobs wait for a later batch.
+    pub(super) fn plan_search(&mut self, flight: &mut Flight, jobs: &mut VecDeque<Job>, cx: &mut Context) {
+        let (mut keys, view): (BTreeSet<Bytes>, _) = (cx.cached_reads.begin_batch().cloned().collect(), &cx.view);
         let has_source = || view.sources().any(|(member, _)| member.datacenter == view.members.datacenter);
-        let (searches, mut keys) = (self.eviction.evicts && has_source(), BTreeSet::new());
+        let searches = self.eviction.evicts && has_source();
         for job in jobs.iter_mut().filter(|job| job.search != Search::Done) {
             // A blocking command tries again whenever a key is copied, and most of its keys are missing.
             let is_due = searches && job.search == Search::Due && job.term.is_some() && job.call.wait.is_none();
@@ -126,10 +142,17 @@ impl Replica {
         flight.readings.extend((!keys.is_empty()).then_some(Reading::Touched(keys)));
     }
 
-    pub(super) fn on_touched(&mut self, keys: BTreeSet<Bytes>, replies: &mut Frames<'_>, view: &View) {
+    pub(super) fn on_touched(&mut self, keys: BTreeSet<Bytes>, replies: &mut Frames<'_>, cx: &mut Context) {
         for key in keys {
-            if integer(replies.take_one()) == Some(0) && view.holds(&key) {
-                self.dirty.mark_as_evicted(&key, view.now);
+            let (found, answerer) = (integer(replies.take_one()), cx.cached_reads.finish(&key));
+            if found == Some(0) && cx.holds(&key) {
+                self.dirty.mark_as_evicted(&key, cx.now);
+            }
+            let Some(answerer) = answerer.filter(|_| found != Some(1)) else { continue };
+            cx.out.invalidated.push(key.slice_ref(Database::of_name(&key).1));
+            // The other followers get no reads either, so they have probably evicted the key, too.
+            if self.dirty.get(&key).is_some_and(DirtyKey::may_be_evicted) {
+                self.dirty.set_source(&key, answerer, cx.now + ANSWER_TIMEOUT);
             }
         }
     }

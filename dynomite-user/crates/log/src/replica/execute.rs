@@ -336,7 +336,7 @@ impl Replica {
                         let end = length.map_or(recorded, |length| (length as usize).saturating_sub(1));
                         let own = records.get(recorded..end).unwrap_or_default();
                         recorded += own.len();
-                        for key in recorder::write_effects(own, effects) {
+                        for key in recorder::write_effects(own, self.eviction.evicting(cx), effects) {
                             cx.watches.touch(&database.name(&key));
                             self.mark_dirty(&database.name(&key), Trouble::Differs, cx);
                         }

@@ -8,7 +8,7 @@ use super::Replica;
 use crate::batch::{Batch, Frames};
 use crate::context::Context;
 use crate::effect::forms::{After, Execution, Form, is_repeated_change, write_value};
-use crate::effect::{ABSENT, Head, Kind, UNPROBED, Value, consumers, fields, integer};
+use crate::effect::{ABSENT, Head, Kind, UNPROBED, Value, consumers, fields, integer, misses};
 use crate::message::Trouble;
 use crate::view::View;
 
@@ -122,7 +122,7 @@ impl Replica {
         let is_done = form == Form::Functions && !cx.is_alone && is_repeated_change(reply);
         let logged = if is_done { b"+OK\r\n" } else { reply };
         if !(Execution { request, form, reply: logged, probes, deadline, dump, numbers, removed })
-            .write_effects(effects)
+            .write_effects(self.eviction.evicting(cx), effects)
         {
             request.keys().for_each(|key| self.mark_dirty(&database.name(key), Trouble::Differs, cx));
         }
@@ -142,9 +142,12 @@ impl Replica {
         let reply = take_reply(replies, is_resp3);
         // A read that finds nothing changes the time of its consumer. An effect would wake its own client again and again.
         let has_read_nothing = request.command.keys == Keys::Streams && reply == b"*-1\r\n";
+        let may_miss =
+            self.eviction.may_have_evicted() && misses::is_conditional_deletion(request) && !reply.starts_with(b"-");
         for (key, before) in request.keys().zip(before) {
             let after = [replies.take_one(), replies.take_one()];
             match (integer(after[0]), Value::of(after[1]).text()) {
+                (Some(ABSENT), _) if after == before && may_miss => misses::write_deletion(key, effects),
                 _ if after == before || has_read_nothing => {}
                 (Some(deadline), dump) if dump.is_some() || deadline == ABSENT => {
                     write_value(key, deadline, dump, effects);

@@ -290,7 +290,7 @@ impl Replica {
 fn last_batch(written: &[u8], recorded: &[Value<'_>]) -> Option<BTreeSet<Bytes>> {
     let Some((scripts, written)) = written.split_first() else { return Some(BTreeSet::new()) };
     let (scripts, mut effects) = (scripts.checked_sub(b'1').and_then(Database::new), Vec::new());
-    let unknown = recorder::write_effects(if scripts.is_some() { recorded } else { &[] }, &mut effects);
+    let unknown = recorder::write_effects(if scripts.is_some() { recorded } else { &[] }, None, &mut effects);
     let database = scripts.unwrap_or_default();
     move_into(database, &mut effects, 0);
     let effects = effects.into();

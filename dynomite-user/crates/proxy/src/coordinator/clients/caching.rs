@@ -4,7 +4,8 @@
 //! client from caching a value for ever:
 //!
 //! - An invalidation follows the replies to the client's earlier reads, which may have the old value.
-//! - With the log, the writer executes these reads, at a replica that has all entries of that owner.
+//! - With the log, the writer executes these reads, at a replica that has all entries of that owner. If the owner has
+//!   evicted a key, its writer reports that key (`cached_reads` in `dynomite_log`).
 //! - When the reports of a node end or begin, all clients forget all keys. In between, each read of its keys is invalidated at once.
 
 use std::collections::{BTreeMap, HashMap};
