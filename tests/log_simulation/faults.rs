@@ -20,6 +20,8 @@ pub enum Fault {
     Suspend,
     PauseDatastore,
     Skew,
+    /// The clock is minutes or a year ahead or behind, until `Start`.
+    ClockJump,
     Kill,
     Stop,
     Start,
@@ -68,6 +70,7 @@ pub const CHANGES: &[Fault] =
 
 /// A datastore lags if it takes so many microseconds for a command.
 const LAGGING: u64 = 1000;
+pub const YEAR: i64 = 365 * 86_400_000;
 
 impl Fault {
     /// Returns true if the fault strikes only the hosts that an episode has chosen for a loss.
@@ -97,6 +100,14 @@ impl Fault {
 /// Returns true if a node's datastore is so slow that requests can time out, or is still busy with a batch from that time.
 pub fn lags(node: &Node, now: u64) -> bool {
     node.slowness.micros_per_command >= LAGGING || node.is_datastore_busy(now + 500)
+}
+
+/// Returns true if a node would notice a jump of its clock, and another one of its datacenter could take its calls.
+pub fn outvotes_clock(world: &World, at: usize) -> bool {
+    let is_near = |node: &&Node| node.place.datacenter == world.nodes[at].place.datacenter;
+    let has_others = world.nodes.len() > 2 && world.nodes.iter().filter(is_near).count() > 1;
+    // The replicas compare their clocks once they use the newest version.
+    has_others && world.now > 3000 && world.is_settled(false) && world.nodes.iter().all(|node| node.jump == 0)
 }
 
 pub fn inject(fault: Fault, at: usize, world: &mut World) {
@@ -130,6 +141,7 @@ pub fn inject(fault: Fault, at: usize, world: &mut World) {
         }
         Fault::PauseDatastore => world.nodes[at].datastore_paused_until = until,
         Fault::Skew => world.nodes[at].skew += world.random.i64(0..400),
+        Fault::ClockJump => world.nodes[at].jump = [-YEAR, -90_000, 90_000, YEAR][world.random.usize(..4)],
         Fault::Kill => world.kill(at, true),
         Fault::Stop => world.nodes[at].is_stopping = true,
         Fault::StopWithoutFiles => (world.nodes[at].is_stopping, world.nodes[at].forgets) = (true, true),
@@ -137,6 +149,7 @@ pub fn inject(fault: Fault, at: usize, world: &mut World) {
             let node = &mut world.nodes[at];
             (node.is_datastore_up, node.datastore.is_refusing, node.is_disk_full) = (true, false, false);
             node.slowness.micros_per_command %= LAGGING;
+            node.jump = 0;
             world.start(at);
         }
         Fault::DatastoreDown | Fault::LostConnection => {

@@ -13,6 +13,8 @@
 
 mod clients;
 #[cfg(test)]
+mod clocks;
+#[cfg(test)]
 mod conditions;
 #[cfg(test)]
 mod copies;

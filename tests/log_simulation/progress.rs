@@ -185,6 +185,7 @@ impl Timeline {
             let is_sick = !node.is_datastore_up
                 || node.datastore.is_refusing
                 || node.datastore_paused_until > world.now
+                || node.jump != 0
                 || node.is_disk_full;
             health.members |= 1 << at;
             health.down |= u64::from(node.writer.is_none()) << at;

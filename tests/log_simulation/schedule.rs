@@ -5,7 +5,7 @@
 
 use crate::clients::Clients;
 use crate::datastore::Policy;
-use crate::faults::{CHANGES, FAULTS, Fault, inject};
+use crate::faults::{CHANGES, FAULTS, Fault, inject, outvotes_clock};
 use crate::features::{Feature, Features};
 use crate::host::Restored;
 use crate::losses::{Losses, Lost};
@@ -83,9 +83,13 @@ pub struct Run {
 type Abort = (Kind, String);
 
 impl World {
-    /// Returns the wall clock of each node.
+    /// Returns the wall clock of a node for the checks. A jump excuses nothing, so it is left out.
+    pub fn clock(&self, at: usize) -> u64 {
+        self.wall_millis(at).saturating_add_signed(-self.nodes[at].jump)
+    }
+
     pub fn clocks(&self) -> impl Iterator<Item = u64> {
-        (0..self.nodes.len()).map(|at| self.wall_millis(at))
+        (0..self.nodes.len()).map(|at| self.clock(at))
     }
 }
 
@@ -264,6 +268,7 @@ impl Run {
             Fault::Leave if has_one_rack => Fault::Remove.loss(),
             Fault::Kill | Fault::Stop if world.nodes[at].is_memory_only => Fault::StopWithoutFiles.loss(),
             Fault::DiskFull if world.nodes[at].is_memory_only => return,
+            Fault::ClockJump if !outvotes_clock(world, at) => return,
             _ => fault.loss(),
         };
         if let Some(lost) = loss {
@@ -272,7 +277,8 @@ impl Run {
             self.clients.iter_mut().filter(|_| lost.log).for_each(|clients| clients.excuse_since(settled, datacenter));
         }
         match fault {
-            Fault::LostConnection => self.timeline.strike(at),
+            Fault::LostConnection | Fault::ClockJump => self.timeline.strike(at),
+            Fault::Start if world.nodes[at].jump != 0 => self.timeline.on_loss(at),
             Fault::FlushMarker => (0..world.nodes.len()).for_each(|at| self.timeline.on_loss(at)),
             _ => {}
         }

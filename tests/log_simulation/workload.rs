@@ -262,7 +262,7 @@ impl Workload {
             level,
             commands,
             began: world.now,
-            earliest: near.map(|one| world.wall_millis(one)).min().unwrap_or(0),
+            earliest: near.map(|one| world.clock(one)).min().unwrap_or(0),
             ..Request::default()
         });
         key.next_at = world.now + random.u64(..key.pause);

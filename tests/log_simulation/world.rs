@@ -48,6 +48,8 @@ pub struct Node {
     is_dumping: bool,
     /// The error of its wall clock, which the datastore shares.
     pub skew: i64,
+    /// A further error, which is so large that the other replicas must take nothing from this clock.
+    pub jump: i64,
     /// The time for which its monotonic clock has stood still.
     pub suspended: u64,
     /// The next write to the log fails.
@@ -150,7 +152,7 @@ impl World {
     }
 
     pub fn wall_millis(&self, node: usize) -> u64 {
-        (EPOCH + self.now).saturating_add_signed(self.nodes[node].skew)
+        (EPOCH + self.now).saturating_add_signed(self.nodes[node].skew + self.nodes[node].jump)
     }
 
     fn moment(&self, node: usize) -> Moment {

@@ -14,6 +14,8 @@ const BALANCE_PERCENT: u64 = 125;
 const BALANCE_KEYS: u64 = 1000;
 const BALANCE_BYTES: u64 = 64 << 20;
 const MEMORY_PERCENT: u64 = 90;
+/// Clocks that are synchronized differ by far less.
+const CLOCK_MILLIS: u64 = 1000;
 
 #[derive(Default)]
 struct Findings(Vec<Finding>);
@@ -59,6 +61,7 @@ pub fn judge(members: &[MemberRow]) -> api::Check {
     }
     ring(&reports, &mut found);
     replication(&reports, &mut found);
+    clocks(&reports, &mut found);
     balance(&reports, &mut found);
     let versions: BTreeSet<&str> = reports.iter().map(|(_, report)| report.figures.version.as_str()).collect();
     if versions.len() > 1 {
@@ -196,6 +199,26 @@ fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
     }
 }
 
+/// Names the nodes whose clocks are wrong. If no majority says which those are, it names all that differ from a replica.
+fn clocks(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
+    const ACTION: &str = "synchronize the clocks of the hosts, for example by NTP";
+    let logs = || reports.iter().filter_map(|(member, report)| Some((member.address(), report.figures.log.as_ref()?)));
+    for (address, log) in logs().filter(|(_, log)| log.clock_wrong) {
+        let difference = duration(log.clock_difference_milliseconds / 1000);
+        found.problem(&address, format!("its clock is up to {difference} away from those of most replicas"), ACTION);
+    }
+    let most = logs().map(|(_, log)| log.clock_difference_milliseconds).max().unwrap_or(0);
+    if most >= CLOCK_MILLIS && logs().all(|(_, log)| !log.clock_wrong) {
+        let differing = logs().filter(|(_, log)| log.clock_difference_milliseconds >= CLOCK_MILLIS);
+        let nodes = differing.map(|(address, _)| address).collect::<Vec<_>>().join(", ");
+        let finding = format!("the clocks of {nodes} differ by up to {}", duration(most / 1000));
+        match u128::from(most) > dynomite_log::CLOCK_DIFFERENCE_MAX.as_millis() {
+            true => found.problem("cluster", finding, ACTION),
+            false => found.warning("cluster", finding, ACTION),
+        }
+    }
+}
+
 fn balance(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
     let mut racks = BTreeMap::<_, Vec<_>>::new();
     for (member, report) in reports {
@@ -320,6 +343,15 @@ mod tests {
             let leader = "a:1".into();
             report.figures.log = Some(api::LogStatus { enabled: true, leader, keys_refused: 2, ..Default::default() });
         });
+        for (line, clock_difference_milliseconds, clock_wrong) in [
+            ("PROBLEM  b:1: its clock is up to 1m 30s away", 90_000, true),
+            ("PROBLEM  cluster: the clocks of b:1 differ by up to 1m 30s", 90_000, false),
+            ("WARNING  cluster: the clocks of b:1 differ by up to 2s", 2000, false),
+        ] {
+            let log = api::LogStatus { enabled: true, leader: "a:1".into(), ..Default::default() };
+            let log = api::LogStatus { clock_difference_milliseconds, clock_wrong, ..log };
+            finds(line, |report| report.figures.log = Some(log));
+        }
         finds("WARNING  cluster: writes can be lost", |report| report.figures.log = Some(api::LogStatus::default()));
         finds("WARNING  cluster: the nodes have the versions", |report| report.figures.version = "2".into());
         finds("WARNING  b:1: it has more than the others", |report| report.datastore.as_mut().unwrap().keys *= 2);

@@ -14,8 +14,9 @@ use crate::message::{Envelope, Message};
 use crate::position::{NodeId, Vector};
 use crate::record::{Frame, Record, Segment};
 use crate::recorder::Recorder;
-use crate::rules::{Rule, invariant};
+use crate::rules::invariant;
 use crate::settings::{Names, Settings};
+use crate::stamps::Stamps;
 use crate::status::Counts;
 use crate::view::View;
 use crate::waiters::Waiters;
@@ -53,8 +54,7 @@ pub enum Event {
 #[derive(Clone)]
 pub struct Context {
     pub view: View,
-    /// The hybrid logical clock: the greatest stamp that this node has seen.
-    clock: u64,
+    pub stamps: Stamps,
     pub random: fastrand::Rng,
     pub out: ShardOutput,
     pub events: Vec<Event>,
@@ -83,7 +83,7 @@ impl Context {
         let settings = Arc::new(settings);
         Context {
             view: View { settings, id, bytes_max, is_willing: true, publishes_inherited: true, ..View::default() },
-            clock: 0,
+            stamps: Stamps::default(),
             random: fastrand::Rng::with_seed(seed),
             out: ShardOutput::default(),
             events: Vec::new(),
@@ -106,14 +106,11 @@ impl Context {
     }
 
     pub fn next_stamp(&mut self) -> u64 {
-        self.clock = self.wall_micros.max(self.clock.saturating_add(1));
-        self.clock
+        self.stamps.next(&self.view)
     }
 
     pub fn see(&mut self, micros: u64) {
-        if Rule::Clock.holds() {
-            self.clock = self.clock.max(micros);
-        }
+        self.stamps.see(micros);
     }
 
     pub fn record(&mut self, record: &Record) {
@@ -140,6 +137,6 @@ impl Context {
     }
 
     pub fn envelope(&self, to: NodeId, message: Message) -> Envelope {
-        Envelope { from: self.id, to, shard: self.tokens.id(), micros: self.clock, message, announcement: None }
+        Envelope { from: self.id, to, shard: self.tokens.id(), micros: self.stamps.last(), message, announcement: None }
     }
 }

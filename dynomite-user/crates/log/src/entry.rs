@@ -12,6 +12,7 @@ pub struct Entry {
     pub origin: Origin,
     /// The position in the stream, from 1.
     pub number: u64,
+    /// The stamp: an era, and the microseconds since 1970.
     pub micros: u64,
     /// The id of the shard in which it was made. The parts of that shard inherit it, and each applies the effects on its keys.
     pub shard: u64,
@@ -64,6 +65,11 @@ const OVERHEAD_BYTES: usize = 256;
 impl Entry {
     pub fn stamp(&self) -> Stamp {
         Stamp(self.micros, self.origin)
+    }
+
+    /// Returns the wall time of the stamp.
+    pub fn millis(&self) -> u64 {
+        self.stamp().millis()
     }
 
     pub fn is_within(&self, vector: &Vector) -> bool {

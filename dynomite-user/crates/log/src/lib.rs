@@ -12,6 +12,7 @@
 //! | `call`, `router`, `executed`, `cached_reads` | a client's requests, the replica that executes them, and their repetitions |
 //! | `replica`, `batch`, `scan`, `marker`, `recorder` | the transactions on this node's datastore |
 //! | `merge`, `dirty` | concurrent writes, and keys that need a copy |
+//! | `clocks`, `stamps` | the time that orders concurrent writes |
 //! | `history`, `identity`, `phase` | whose data count, and what a datastore is good for |
 //! | `election` | the leader of a datacenter, and its decisions |
 //! | `shard`, `members`, `view`, `context`, `writer` | the replicas of one shard, and all shards of a node |
@@ -20,6 +21,7 @@
 mod batch;
 mod cached_reads;
 pub mod call;
+mod clocks;
 mod context;
 mod dirty;
 mod effect;
@@ -43,6 +45,7 @@ pub mod rules;
 mod scan;
 mod settings;
 mod shard;
+mod stamps;
 mod status;
 mod store;
 mod version;
@@ -51,6 +54,7 @@ mod waiters;
 mod watches;
 mod writer;
 
+pub use clocks::DIFFERENCE_MAX as CLOCK_DIFFERENCE_MAX;
 pub use effect::{FUNCTIONS, Value};
 pub use marker::{ONLY_FIRST_DATABASE, first_marker};
 pub use members::Ring;

@@ -36,6 +36,8 @@ pub struct Author {
     pub has_wrong_keys: bool,
     /// A rebuild is under way that keeps writes which no log has. `Marker::applied` includes them.
     pub is_merging: bool,
+    /// The era of the stamps.
+    pub era: u16,
 }
 
 /// The part of a datastore's history that a replay cannot repeat.

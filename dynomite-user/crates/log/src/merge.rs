@@ -95,7 +95,7 @@ pub struct Merged {
 
 impl Merged {
     pub fn unopposed(entry: &Entry, effect: Effect) -> Merged {
-        let setting = Setting { millis: entry.micros / 1000, ..Setting::default() };
+        let setting = Setting { millis: entry.millis(), ..Setting::default() };
         let ending = Ending::certain(&effect);
         Merged { effects: SmallVec::from_buf([(effect, ending)]), setting, differs: false, lacks: false }
     }
@@ -144,13 +144,8 @@ impl History {
             return Merged::unopposed(entry, effect);
         }
         let (has_deadlines, is_persisted) = (self.deadline.is_some(), self.lives.is_persisted());
-        let setting = Setting {
-            is_concurrent: true,
-            has_deadlines,
-            may_be_evicted: false,
-            is_persisted,
-            millis: entry.micros / 1000,
-        };
+        let setting =
+            Setting { is_concurrent: true, has_deadlines, may_be_evicted: false, is_persisted, millis: entry.millis() };
         let mut merged = Merged { effects: SmallVec::new(), setting, differs: false, lacks: false };
         if self.overwritten > stamp && Rule::Skip.holds() {
             return merged;

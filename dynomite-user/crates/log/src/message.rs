@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::call::{Call, Outcome};
+use crate::clocks::Reading;
 use crate::entry::{Base, Entry, Term};
 use crate::history::Span;
 use crate::position::{NodeId, Origin, Vector};
@@ -121,7 +122,7 @@ pub(crate) enum Message {
     },
 
     /// Replaces `Report`.
-    FullReport(Box<Report>, History),
+    FullReport(Box<Report>, Box<History>),
     /// A vote that counts when the candidate has logged these entries.
     VoteAfter {
         term: Term,
@@ -148,7 +149,7 @@ impl Message {
             .filter(|_| version >= Version::HISTORIES)
             .map(|one| std::mem::take(&mut one.history))
         {
-            Some(history) => Message::FullReport(Box::new(report), history),
+            Some(history) => Message::FullReport(Box::new(report), Box::new(history)),
             None => Message::Report(Box::new(report)),
         }
     }
@@ -156,7 +157,7 @@ impl Message {
     /// Returns a report of any version as `Report`, and other messages as they are.
     pub fn received(self) -> Message {
         let Message::FullReport(mut report, history) = self else { return self };
-        report.replica.iter_mut().zip([history]).for_each(|(replica, history)| replica.history = history);
+        report.replica.iter_mut().zip([*history]).for_each(|(replica, history)| replica.history = history);
         Message::Report(report)
     }
 }
@@ -247,6 +248,8 @@ pub(crate) struct History {
     pub parent: Vector,
     /// The history of a datastore that is set aside.
     pub set_aside: Option<Vector>,
+    /// The shard sets it for each receiver. `None`: the report has the form of the oldest version.
+    pub clock: Option<Reading>,
 }
 
 /// The content of a replica's datastore.

@@ -24,6 +24,16 @@ pub(crate) const GENERATION: Origin = Origin(1);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stamp(pub u64, pub Origin);
 
+/// The top bits of a stamp are its era (`stamps`). The others have the microseconds since 1970, which fit until the year 2112.
+pub const TIME_BITS: u32 = 52;
+
+impl Stamp {
+    /// Returns its wall time.
+    pub fn millis(self) -> u64 {
+        self.0 % (1 << TIME_BITS) / 1000
+    }
+}
+
 /// The number of the last entry of each stream, sorted by origin. A stream that is not listed is at 0.
 /// A vector never forgets a stream, so each incarnation adds about 12 bytes to every later entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

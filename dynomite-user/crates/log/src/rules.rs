@@ -9,6 +9,10 @@ pub enum Rule {
     Causal,
     /// A stamp is greater than all stamps that its origin has seen.
     Clock,
+    /// A replica whose clock disagrees with the majority takes their time for its stamps, and leaves the calls to them.
+    WrongClock,
+    /// Stamps that are far ahead return to the time.
+    Era,
     /// A late effect is skipped if a later one overwrites it.
     Skip,
     /// After a late overwrite the later effects are executed again.

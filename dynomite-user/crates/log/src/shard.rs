@@ -202,6 +202,9 @@ impl Shard {
     fn on_report(&mut self, from: NodeId, mut report: Report, was_reachable: bool) {
         let cx = &mut self.cx;
         self.replica.iter_mut().for_each(|replica| replica.screen(from, &mut report, cx));
+        if let Some(reading) = report.replica.as_ref().and_then(|replica| replica.history.clock) {
+            cx.view.clocks.on_reading(from, reading, cx.view.now);
+        }
         let begins_to_ask = report.asks && cx.peers.asking(cx.now).all(|id| id != from);
         let (fitness, is_gone) = (report.fitness, report.is_gone);
         let (before, has_same_members) = cx.view.peers.set_report(from, report, cx.view.now);
@@ -234,6 +237,8 @@ impl Shard {
         let cx = &mut self.cx;
         if let Some(replica) = &mut self.replica {
             if is_due {
+                cx.view.clocks.review(&cx.view.members, cx.view.now);
+                cx.stamps.renew_if_ahead(&cx.view);
                 replica.tick(cx);
             }
             replica.advance(cx);
@@ -280,7 +285,10 @@ impl Shard {
         self.reports += 1;
         let (fitness, is_gone, cx) = (self.fitness(), self.is_gone(), &mut self.cx);
         let own = self.replica.as_ref().filter(|_| !is_gone);
-        let replica = own.filter(|_| cx.members.is_replica(to)).map(|own| own.report(cx));
+        let mut replica = own.filter(|_| cx.members.is_replica(to)).map(|own| own.report(cx));
+        if let Some(replica) = &mut replica {
+            replica.history.clock = Some(cx.clocks.reading_for(to, cx.now, cx.wall_micros));
+        }
         let heard = cx.others().map(|member| member.id).filter(|id| cx.peers.hears_directly(*id, cx.now));
         // A holder that is only known from such a list is left out, or two lists would keep each other alive.
         let is_listed = |id: &NodeId| {

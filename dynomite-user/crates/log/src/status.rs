@@ -51,6 +51,8 @@ impl Counts {
 pub struct PeerLag {
     pub id: NodeId,
     pub is_reachable: bool,
+    /// The peer's wall clock differs from this node's by at least so much.
+    pub clock_difference: Duration,
     /// The entries of this node's log that the peer had not applied at its last report, and the age of the oldest one.
     pub entries: u64,
     pub age: Duration,
@@ -70,6 +72,8 @@ pub struct Status {
     pub awaited: Vec<NodeId>,
     pub bytes: usize,
     pub is_full: bool,
+    /// A majority of the replicas disagrees with this node's clock.
+    pub has_wrong_clock: bool,
     /// The datastore has keys that are not from the log, and the writer leaves it alone.
     pub has_foreign_keys: bool,
     /// The writer has found `ONLY_FIRST_DATABASE`.
@@ -105,6 +109,7 @@ impl Status {
             all.extend(ids.into_iter().filter(|id| !all.contains(id)).collect::<Vec<_>>());
         }
         self.is_full |= shard.is_full;
+        self.has_wrong_clock |= shard.has_wrong_clock;
         self.has_foreign_keys |= shard.has_foreign_keys;
         self.unapplied += shard.unapplied;
         self.keys_in_doubt += shard.keys_in_doubt;

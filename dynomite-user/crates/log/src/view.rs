@@ -7,9 +7,10 @@ use dynomite_base::Moment;
 use dynomite_protocol::Database;
 use dynomite_ring::TokenSet;
 
+use crate::clocks::Clocks;
 use crate::effect::FUNCTIONS;
 use crate::members::{Member, Members, Ring};
-use crate::message::{Content, ReplicaReport};
+use crate::message::{Content, Fitness, ReplicaReport};
 use crate::peers::Peers;
 use crate::position::NodeId;
 use crate::settings::Settings;
@@ -28,7 +29,9 @@ pub struct View {
     pub members: Members,
     pub peers: Peers,
     pub now: Moment,
+    /// The time of this host, by which its datastore expires keys.
     pub wall_micros: u64,
+    pub clocks: Clocks,
     /// False while the node stops, or its state forbids it to serve.
     pub is_willing: bool,
     /// The links are about to be closed, so new calls of this node wait.
@@ -54,6 +57,20 @@ pub struct View {
 }
 
 impl View {
+    /// Returns true if the clock has become wrong or right.
+    #[inline]
+    pub fn set_time(&mut self, now: Moment, wall_micros: u64) -> bool {
+        (self.now, self.wall_micros) = (now, wall_micros);
+        self.clocks.set_time(now, wall_micros)
+    }
+
+    /// Returns true if this node's clock is wrong, and a replica of its datacenter with a right one can take its calls.
+    /// This datastore would give keys wrong deadlines, and find them expired too early or too late.
+    pub fn defers_to_clock(&self) -> bool {
+        let is_better = |id| self.clocks.is_right(id) && self.peers.fitness(id, self.now) == Fitness::Fit;
+        self.clocks.is_wrong() && self.members.group().any(is_better)
+    }
+
     #[inline]
     pub fn is_in_range(&self, key: &[u8]) -> bool {
         self.tokens.contains(self.settings.token(Database::of_name(key).1))

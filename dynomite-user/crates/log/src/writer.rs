@@ -102,8 +102,11 @@ impl Writer {
     }
 
     pub fn set_time(&mut self, now: Moment, wall_micros: u64) {
-        for cx in self.shards.values_mut().map(|shard| &mut shard.cx).chain([&mut self.cx]) {
-            (cx.view.now, cx.view.wall_micros) = (now, wall_micros);
+        self.cx.view.set_time(now, wall_micros);
+        for shard in self.shards.values_mut() {
+            if shard.cx.view.set_time(now, wall_micros) {
+                shard.wakes_at = Moment(0);
+            }
         }
     }
 

@@ -108,6 +108,11 @@ impl Sections for ShownLog {
             "1 while the log is at log_bytes_max, so that writes fail after the timeout",
             status.is_full.into(),
         );
+        section.gauge(
+            "clock_wrong",
+            "1 while this node's clock is over 5 seconds away from those of most replicas",
+            status.has_wrong_clock.into(),
+        );
         section.gauge("unapplied_entries", "entries that the datastore does not have yet", status.unapplied);
         section.gauge("keys_in_doubt", "keys that wait for an image or a copy", status.keys_in_doubt as u64);
         section.gauge("keys_refused", "keys whose value the datastore refuses", status.keys_refused as u64);
@@ -139,6 +144,14 @@ impl Sections for ShownLog {
                 "lag_seconds",
                 "the age of the oldest entry that the replica has not applied",
                 peer.age.as_secs(),
+            );
+            section.labelled("peer", name(&peer.id));
+        }
+        for peer in &status.peers {
+            section.gauge(
+                "clock_difference_milliseconds",
+                "the least difference between this node's clock and that of the replica",
+                peer.clock_difference.as_millis() as u64,
             );
             section.labelled("peer", name(&peer.id));
         }

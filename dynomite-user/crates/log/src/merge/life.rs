@@ -30,7 +30,7 @@ impl Ending {
     /// Returns the ending of an update with this stamp, if a change that it has not seen has left the key with this deadline.
     pub fn after_change(update: &Effect, stamp: Stamp, deadline: Option<u64>) -> Option<Ending> {
         // An update that may have found no key after that deadline begins the next life.
-        let is_earlier = |deadline: &u64| !matches!(update.head.probe, ABSENT | UNPROBED) || millis(stamp) < *deadline;
+        let is_earlier = |deadline: &u64| !matches!(update.head.probe, ABSENT | UNPROBED) || stamp.millis() < *deadline;
         let ending = deadline.filter(is_earlier).map(Ending::Inherited).or(found(update).map(Ending::Possible));
         ending.filter(|_| update.may_create() && Rule::Life.holds())
     }
@@ -61,10 +61,6 @@ pub struct Lives {
     extended_at: Option<u64>,
 }
 
-fn millis(stamp: Stamp) -> u64 {
-    stamp.0 / 1000
-}
-
 /// Returns the deadline that an effect has found.
 fn found(effect: &Effect) -> Option<u64> {
     u64::try_from(effect.head.probe).ok().filter(|_| effect.head.kind != Kind::FieldProbe && Rule::Life.holds())
@@ -85,7 +81,7 @@ impl Lives {
             self.created = self.created.max(stamp);
         }
         if effect.head.kind == Kind::Deadline && found(effect).is_some() {
-            self.extended_at = self.extended_at.into_iter().chain([millis(stamp)]).min();
+            self.extended_at = self.extended_at.into_iter().chain([stamp.millis()]).min();
         }
         if effect.changes_deadline() && self.last.is_none_or(|last| last.stamp <= stamp) {
             let (deadline, is_deletion) = (effect.head.deadline, effect.is_deletion());
@@ -127,14 +123,14 @@ impl Lives {
 
     /// Returns true if the key was created again after this deadline.
     fn is_reborn(&self, deadline: u64) -> bool {
-        deadline <= millis(self.created)
+        deadline <= self.created.millis()
     }
 
     /// Returns true if an update must be left out, because it would change the key's next life.
     pub fn is_over(&self, entry: &Entry, effect: &Effect) -> bool {
         let own = || (self.created > entry.stamp()).then(|| set_behind(entry, effect)).flatten();
         let unseen = self.unseen(entry).and_then(|last| last.deadline);
-        let later = unseen.filter(|deadline| millis(entry.stamp()) < *deadline && Rule::Life.holds());
+        let later = unseen.filter(|deadline| entry.millis() < *deadline && Rule::Life.holds());
         let is_extended = |deadline: u64| self.extended_at.is_some_and(|at| at <= deadline);
         let mut deadlines = found(effect).or_else(own).into_iter().chain(later);
         effect.head.kind != Kind::Deadline

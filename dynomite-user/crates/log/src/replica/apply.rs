@@ -312,7 +312,7 @@ impl Replica {
             }
             // The sender has missed an extension for so long that the key may have expired there.
             let is_suspect = |own: &Entry| {
-                let has_passed = |probe: i64| u64::try_from(probe).is_ok_and(|deadline| deadline <= own.micros / 1000);
+                let has_passed = |probe: i64| u64::try_from(probe).is_ok_and(|deadline| deadline <= own.millis());
                 missing.iter().any(|(_, effect)| effect.head.kind == Kind::Deadline && has_passed(effect.head.probe))
             };
             if logged.is_some_and(is_suspect) && !self.dirty.is_wanted(&key) {

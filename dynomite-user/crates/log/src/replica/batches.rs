@@ -77,6 +77,8 @@ impl Replica {
         self.plan_policy(&mut flight, is_sent || !jobs.is_empty(), cx);
         let has_bare_libraries = self.libraries.plan(&mut flight);
         let may_write = self.phase.is_whole() && !self.session.is_refused() && !self.listing.is_needed();
+        // An image would spread the absence of a key that a wrong clock has expired.
+        let may_write = may_write && !cx.defers_to_clock();
         if may_write && !self.plan_images(&mut flight, cx) && !has_bare_libraries {
             self.plan_jobs(&mut flight, jobs, cx);
         }

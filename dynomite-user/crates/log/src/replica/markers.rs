@@ -106,6 +106,7 @@ impl Replica {
             has_decided_last,
             has_wrong_keys: self.phase.is_whole() && (self.dirty.has_tainted() || !self.dirty.refused().is_empty()),
             is_merging: unlogged.is_some(),
+            era: cx.stamps.era(),
         };
         let (is_whole, is_sealed) = (self.phase.is_whole(), self.phase.stop() == Stop::Sealed);
         invariant!(!is_sealed || is_whole && self.dirty.is_empty(), "a sealed marker says all about its datastore");

@@ -176,6 +176,7 @@ impl Replica {
         cx.waiters.touch_all();
         self.streams.add_known(&self.applied);
         let marker = self.markers.last().cloned();
+        cx.stamps.see_era(marker.as_ref().and_then(|marker| marker.author).map_or(0, |author| author.era));
         let sealed = marker.as_ref().filter(|marker| marker.is_sealed && self.may_continue_from(marker));
         if let Some(sealed) = sealed {
             self.identity.continue_from(sealed);

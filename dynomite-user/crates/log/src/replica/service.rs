@@ -19,6 +19,8 @@ impl Replica {
         let is_outvoted = || self.is_outvoted(view).then_some(DIVERGED);
         if let Some(why) = self.session.obstacle(view.now).or(self.phase.obstacle()).or_else(is_outvoted) {
             Some((why, Fitness::Unable))
+        } else if view.defers_to_clock() {
+            Some(("this host's clock differs from those of the other replicas", Fitness::Unable))
         } else if self.dirty.has_tainted() {
             Some(("keys are being copied from another replica", Fitness::Behind))
         } else {
@@ -66,7 +68,12 @@ impl Replica {
             is_owner: view.members.is_owner(view.id),
             content: if is_known { self.phase.content() } else { Content::Unknown },
             founders: self.identity.founders().to_vec(),
-            history: History { stream: self.stream.origin(), parent: self.identity.parent().clone(), set_aside },
+            history: History {
+                stream: self.stream.origin(),
+                parent: self.identity.parent().clone(),
+                set_aside,
+                clock: None,
+            },
         }
     }
 
@@ -78,6 +85,7 @@ impl Replica {
             PeerLag {
                 id: member.id,
                 is_reachable: view.peers.is_reachable(member.id, view.now),
+                clock_difference: view.clocks.difference(member.id),
                 entries: self.store.logged().beyond(&applied),
                 age: self.store.waiting_since(&applied).map_or(Duration::ZERO, |since| view.now.since(since)),
             }
@@ -88,6 +96,7 @@ impl Replica {
             term: self.election.voted().0,
             awaited: self.election.awaited(view).into_iter().chain(self.awaited_witnesses(view)).collect(),
             is_full: self.is_full(view),
+            has_wrong_clock: view.clocks.is_wrong(),
             has_foreign_keys: matches!(self.phase.stage(), Stage::Foreign),
             diverged_from: self.diverged_from(view),
             unapplied: self.store.logged().beyond(&self.applied),

@@ -1,0 +1,132 @@
+//! Clocks that disagree with those of the other replicas.
+
+use dynomite_log::rules::Rule;
+
+use crate::faults::{Fault, YEAR};
+use crate::histories::{QUORUM, cluster, isolate, status, values, with_and_without};
+use crate::schedule::WIDE;
+use crate::shards::{ask, keys};
+use crate::world::World;
+
+/// Node 0 is cut off, and writes a key three times before node 1 does so once. Returns the values in the end.
+fn concurrent_writes(world: &mut World, restarts: bool) -> Vec<String> {
+    isolate(world, 1);
+    if restarts {
+        world.kill(1, true);
+        world.start(1);
+        world.run(3000);
+    }
+    (0..3).for_each(|_| assert_eq!(ask(world, 0, 10, "SET k older"), "+OK\r\n"));
+    assert_eq!(ask(world, 1, 11, "SET k newer"), "+OK\r\n");
+    world.cuts.clear();
+    keys(world);
+    values(world, "k")
+}
+
+#[test]
+fn a_node_that_is_cut_off_takes_the_time_of_the_majority_when_its_clock_jumps() {
+    for (jump, at) in [(YEAR, 0), (-YEAR, 1)] {
+        let case = || {
+            let mut world = cluster(&[3], false);
+            isolate(&mut world, at);
+            world.run(1000);
+            world.nodes[at].jump = jump;
+            assert_eq!([ask(&mut world, 0, 0, "SET k older"), ask(&mut world, 1, 1, "SET k newer")], ["+OK\r\n"; 2]);
+            world.nodes[at].jump = 0;
+            world.cuts.clear();
+            keys(&mut world);
+            values(&mut world, "k")
+        };
+        assert_eq!(with_and_without(Rule::WrongClock, case), [["newer"; 3], ["older"; 3]]);
+    }
+}
+
+/// Of two replicas none knows whose clock is wrong, and neither does one that starts alone.
+#[test]
+fn stamps_from_a_clock_that_was_ahead_return_to_the_time_also_after_a_restart() {
+    for (racks, restarts) in [(2, false), (2, true), (3, false), (3, true)] {
+        let case = || {
+            let mut world = cluster(&[racks], false);
+            isolate(&mut world, 0);
+            world.kill(0, true);
+            world.nodes[0].jump = YEAR;
+            world.start(0);
+            world.run(3000);
+            assert_eq!(ask(&mut world, 0, 0, "SET other 1"), "+OK\r\n");
+            world.nodes[0].jump = 0;
+            world.cuts.clear();
+            keys(&mut world);
+            concurrent_writes(&mut world, restarts).concat()
+        };
+        assert_eq!(with_and_without(Rule::Era, case), ["newer", "older"].map(|value| value.repeat(racks)));
+    }
+}
+
+#[test]
+fn a_leader_whose_clock_is_behind_computes_no_deadline() {
+    let case = || {
+        let mut world = cluster(&[3], false);
+        let leader = world.leader().unwrap();
+        ask(&mut world, leader, 0, QUORUM);
+        world.nodes[leader].jump = -90_000;
+        assert_eq!(ask(&mut world, leader, 0, "SET quorum 1 EX 60"), "+OK\r\n");
+        assert_eq!(ask(&mut world, leader, 1, "SET one 1 EX 60"), "+OK\r\n");
+        let (follower, own) = ((leader + 1) % 3, status(&world, leader));
+        assert!(own.peers.iter().all(|peer| (89_800..=90_000).contains(&peer.clock_difference.as_millis())));
+        assert!(!status(&world, follower).has_wrong_clock);
+        let millis = world.wall_millis(follower);
+        let found = world.nodes[follower].datastore.keys(millis).len();
+        world.nodes[leader].jump = 0;
+        keys(&mut world);
+        (found, own.has_wrong_clock, own.obstacle.is_some())
+    };
+    assert_eq!(with_and_without(Rule::WrongClock, case), [(2, true, true), (0, false, false)]);
+}
+
+#[test]
+fn a_leader_whose_clock_is_ahead_frees_no_lock_and_gets_its_keys_back() {
+    let case = || {
+        let mut world = cluster(&[3], false);
+        let leader = world.leader().unwrap();
+        ask(&mut world, leader, 0, &format!("{QUORUM};SET lock first EX 600;SET session kept EX 600"));
+        world.nodes[leader].jump = YEAR;
+        world.step();
+        let reply = ask(&mut world, leader, 0, "SET lock second NX EX 600");
+        world.run(1500);
+        world.nodes[leader].jump = 0;
+        world.run(3000);
+        (reply, values(&mut world, "session").concat())
+    };
+    let [right, wrong] = with_and_without(Rule::WrongClock, case);
+    assert_eq!(right, ("$-1\r\n".to_owned(), "kept".repeat(3)));
+    assert_eq!(wrong, ("+OK\r\n".to_owned(), "kept".repeat(2)));
+}
+
+#[test]
+fn clocks_that_all_jump_and_a_replica_that_nobody_can_replace_go_on_serving() {
+    let mut world = cluster(&[2, 1], false);
+    world.nodes.iter_mut().for_each(|node| node.jump = 3_600_000);
+    assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":1\r\n");
+    world.nodes[2].jump = 0;
+    assert_eq!(ask(&mut world, 2, 2, "INCR n"), ":2\r\n");
+    assert!(world.is_settled(true) && status(&world, 2).has_wrong_clock);
+    assert!((0..3).all(|at| status(&world, at).counts.rebuilds <= 1));
+}
+
+#[test]
+fn a_pause_is_not_taken_for_a_difference_of_clocks() {
+    let mut world = cluster(&[3], false);
+    world.nodes[0].paused_until = world.now + 8000;
+    for _ in 0..10_000 {
+        world.step();
+        let mut all = (0..3).map(|at| status(&world, at));
+        assert!(all.all(|one| !one.has_wrong_clock && one.peers.iter().all(|peer| peer.clock_difference.is_zero())));
+    }
+}
+
+#[test]
+fn seeds_in_which_clocks_jump_pass() {
+    for seed in 0..4 {
+        assert_eq!(crate::run(WIDE | seed, &[Fault::ClockJump; 3], None), Ok(()), "seed {seed}");
+    }
+}
