@@ -35,10 +35,22 @@ fn cause_of_set(bytes: usize, bandwidth: Option<u64>) -> Option<Cause> {
 }
 
 #[test]
-fn a_large_decision_is_sent_again_only_on_a_limited_link() {
+fn a_large_decision_is_sent_once_also_on_a_limited_link() {
     assert_eq!(cause_of_set(1000, Some(1_250_000)), None);
     assert_eq!(cause_of_set(500_000, None), None);
-    assert_eq!(cause_of_set(500_000, Some(1_250_000)), Some(Cause::Resends));
+    assert_eq!(cause_of_set(500_000, Some(1_250_000)), None);
+}
+
+#[test]
+fn a_fetch_is_repeated_while_its_answer_is_on_a_limited_link() {
+    let mut world = start(&[3]);
+    world.nodes.iter_mut().for_each(|node| node.bandwidth = Some(500_000));
+    world.kill(2, true);
+    world.send(0, 0, &request(["SET", "k", &"x".repeat(3_000_000)]));
+    world.run(8000);
+    world.start(2);
+    world.run(20_000);
+    assert_eq!(cause(&mut world), Some(Cause::Resends));
 }
 
 /// Fills a sorted set, and then sends a request through the first and the last node, every 50 ms.

@@ -33,7 +33,7 @@ const DUMPED: &str =
 const SCRIPTED: &str = "xadd ltrim zremrangebyrank zremrangebyscore zremrangebylex";
 const OWN_SCRIPT_BYTES: u64 = 4000;
 const RECORDER_BYTES: u64 = 20_000;
-/// A leader repeats its unconfirmed decisions so often, which belongs to `Cause::Resends`.
+/// A replica fetches the entries that a report has named so long ago, which belongs to `Cause::Resends`.
 const RESEND_PERIOD: u64 = 100;
 
 fn is_among(name: &str, names: &str) -> bool {
@@ -261,7 +261,6 @@ impl Meter {
         while let Some(Recent { needs, written, .. }) = self.recent.pop_front() {
             self.needed += needs;
             self.backlog += if written > 0 { written + self.shape.entry() } else { 0 };
-            self.allow(Cause::Resends, Amount::sent(written * (self.shape.racks - 1) * NEAR / RESEND_PERIOD));
         }
         if had_room && self.backlog * self.shape.shards >= bytes_max as u64 {
             (1..self.shape.racks).for_each(|_| self.on_loss());

@@ -32,7 +32,7 @@ const MEASURES: [&str; 4] = ["bytes between nodes", "datastore commands", "datas
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// Entries are sent again while they are still on a limited or stalled link.
+    /// A replica fetches entries again that are still on a limited link.
     Resends,
     /// RENAME, COPY, a STORE command, or concurrent writes of single members copy a whole key.
     WholeKeyCopies,

@@ -45,6 +45,26 @@ struct Follower {
     sent: (u64, u64, u64),
     /// The last decision that was sent before the previous heartbeat.
     due: u64,
+    /// A decision and a later round. A link keeps its order, so the decision is lost if only the round is acknowledged.
+    expected: (u64, u64),
+}
+
+impl Follower {
+    /// Returns the last decision that need not be sent. A decision that is still on a slow link is not sent again.
+    fn begin_append(&mut self, round: u64, is_heartbeat: bool) -> u64 {
+        let (number, is_acknowledged) = (self.expected.0, self.round >= self.expected.1);
+        let is_lost = is_acknowledged && self.number < number;
+        if is_lost {
+            self.expected = (self.sent.0, round + 1);
+        } else if is_heartbeat && is_acknowledged {
+            // A newer decision may still wait at the follower for an entry that it has seen.
+            self.expected = (self.due, round);
+        }
+        if is_heartbeat {
+            self.due = self.sent.0;
+        }
+        if is_lost { self.number } else { self.sent.0 }
+    }
 }
 
 impl Leadership {
@@ -220,12 +240,7 @@ impl Election {
         let Role::Leader(own) = &mut self.role else { return };
         for (id, commits_itself) in group {
             let follower = own.followers.entry(id).or_default();
-            let mut previous = follower.sent.0;
-            if is_heartbeat {
-                // Decisions that are not confirmed after a whole period may be lost.
-                previous = if follower.number < follower.due { follower.number } else { previous };
-                follower.due = follower.sent.0;
-            }
+            let previous = follower.begin_append(own.round, is_heartbeat);
             if (previous, follower.sent.2) == (last, own.round) && (commits_itself || follower.sent.1 == committed) {
                 continue;
             }
