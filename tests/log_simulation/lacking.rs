@@ -75,6 +75,43 @@ fn a_replica_that_has_evicted_a_key_does_not_take_a_concurrent_creation_for_all_
     assert_eq!((keys(&mut world).len(), values(&mut world, "n")), (1, vec!["3".to_owned(); 3]));
 }
 
+#[test]
+fn the_image_of_a_replica_that_has_evicted_a_key_does_not_replace_the_whole_key() {
+    // The first node has the first turn to log an image.
+    let mut world = evicting(&[1, 1, 1]);
+    ask(&mut world, 0, 0, "SET k a");
+    assert!(world.evict_key(0, b"k"));
+    world.send(1, 1, &words("SADD k member"));
+    world.send(0, 0, &words("APPEND k b"));
+    assert_eq!((keys(&mut world).len(), values(&mut world, "k")), (1, vec!["ab".to_owned(); 3]));
+}
+
+#[test]
+fn a_key_that_is_evicted_while_it_awaits_its_image_stays_at_the_other_replicas() {
+    let mut world = evicting(&[1, 1, 1]);
+    // The first node gets the earlier write late, so it is the one that logs an image.
+    world.send(1, 1, &words("APPEND k a"));
+    world.run(10);
+    world.send(0, 0, &words("APPEND k b"));
+    world.run(80);
+    assert_eq!(status(&world, 0).keys_in_doubt, 1);
+    assert!(world.evict_key(0, b"k"));
+    assert_eq!((keys(&mut world).len(), values(&mut world, "k")), (1, vec!["ab".to_owned(); 3]));
+}
+
+#[test]
+fn a_key_with_a_late_extension_is_copied_from_the_replica_that_has_not_evicted_it() {
+    let mut world = evicting(&[1, 1, 1]);
+    ask(&mut world, 0, 0, "SET k v PX 1500");
+    isolate(&mut world, 2);
+    assert_eq!(ask(&mut world, 0, 0, "PEXPIRE k 600000"), ":1\r\n");
+    world.run(1000);
+    assert!(world.evict_key(0, b"k"));
+    world.cuts.clear();
+    world.run(3000);
+    assert_eq!(values(&mut world, "k")[1..], ["v", "v"]);
+}
+
 /// The example of a row of `known`, which is too rare for a search among seeds. Delete the row when this test fails.
 #[test]
 fn a_key_that_is_evicted_between_its_touch_and_its_write_still_starts_anew() {

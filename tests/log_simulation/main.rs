@@ -17,6 +17,8 @@ mod clocks;
 #[cfg(test)]
 mod conditions;
 #[cfg(test)]
+mod conflicts;
+#[cfg(test)]
 mod copies;
 mod cost;
 mod datastore;

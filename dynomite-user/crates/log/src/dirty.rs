@@ -41,6 +41,10 @@ pub struct DirtyKey {
     is_examined: bool,
     /// One of those in `lacking` has a tainted value, which may turn out to be the only one with the extension.
     awaits_examination: bool,
+    /// Another replica has evicted the key, so the next image must be this one's.
+    is_kept: bool,
+    /// The value is a copy, or no other replica has a better one. So a missing key is no sign of an eviction here.
+    is_agreed: bool,
     /// Its image is due at once.
     is_urgent: bool,
     /// Since when no other replica is known to have a better value.
@@ -66,6 +70,14 @@ impl DirtyKey {
 
     pub fn is_examined(&self) -> bool {
         self.is_examined
+    }
+
+    pub fn is_kept(&self) -> bool {
+        self.is_kept
+    }
+
+    pub fn is_agreed(&self) -> bool {
+        self.is_agreed
     }
 
     pub fn is_urgent(&self) -> bool {
@@ -250,6 +262,8 @@ impl DirtyKeys {
                 extended_to: 0,
                 is_examined: false,
                 awaits_examination: false,
+                is_kept: false,
+                is_agreed: false,
                 is_urgent: false,
                 unanswered_since: None,
             };
@@ -336,6 +350,14 @@ impl DirtyKeys {
 impl DirtyKeys {
     pub fn set_examined(&mut self, key: &[u8]) {
         self.change(key, |dirty| dirty.is_examined = true);
+    }
+
+    pub fn set_kept(&mut self, key: &[u8]) {
+        self.change(key, |dirty| dirty.is_kept = true);
+    }
+
+    pub fn set_agreed(&mut self, key: &[u8]) {
+        self.change(key, |dirty| dirty.is_agreed = true);
     }
 
     pub fn set_urgent(&mut self, key: &[u8]) {

@@ -13,6 +13,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use dynomite_protocol::Database;
 use dynomite_protocol::resp::arguments::Arguments;
+use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::{dump, encode, learned};
 use serde::{Deserialize, Serialize};
 
@@ -179,33 +180,44 @@ impl Effect {
         (self.head.kind == Kind::Deadline).then(|| self.head.deadline.unwrap_or(u64::MAX))
     }
 
-    /// Returns how many words an element takes behind the key, and which of them names it. `None`: it has no elements.
-    fn layout(&self) -> Option<(usize, usize)> {
+    /// Returns the number of words before the elements, how many words each takes, and which of them names it.
+    /// `None`: the effect has no elements.
+    fn layout(&self) -> Option<(usize, usize, usize)> {
         match self.head.kind {
-            Kind::HashPut | Kind::HashAdd => Some((2, 0)),
-            Kind::SortedPut => Some((2, 1)),
-            Kind::HashDelete | Kind::SetMember | Kind::SortedDelete => Some((1, 0)),
+            Kind::HashPut | Kind::HashAdd => Some((2, 2, 0)),
+            Kind::SortedPut => Some((2, 2, 1)),
+            Kind::HashDelete | Kind::SetMember | Kind::SortedDelete => Some((2, 1, 0)),
+            Kind::Other => {
+                let is_option = |word: &&[u8]| forms::is_any(word, &["nx", "xx", "gt", "lt", "ch", "incr"]);
+                let options = || Arguments::of(&self.command).skip(2).take_while(is_option).count();
+                match Arguments::of(&self.command).next().and_then(find)?.name {
+                    "hincrbyfloat" => Some((2, 2, 0)),
+                    "zincrby" | "zadd" => Some((2 + options(), 2, 1)),
+                    "geoadd" => Some((2 + options(), 3, 2)),
+                    _ => None,
+                }
+            }
             _ => None,
         }
     }
 
     /// Returns the fields or members that the effect writes.
     pub fn elements(&self) -> impl Iterator<Item = &[u8]> {
-        let words = |(width, at)| Arguments::of(&self.command).skip(2 + at).step_by(width);
+        let words = |(head, width, at)| Arguments::of(&self.command).skip(head + at).step_by(width);
         self.layout().into_iter().flat_map(words)
     }
 
     /// Returns the effect on some of its elements. `None`: none is left.
     pub fn keeping(&self, keeps: impl Fn(&[u8]) -> bool) -> Option<Effect> {
-        let Some((width, at)) = self.layout().filter(|_| !self.elements().all(&keeps)) else {
+        let Some((head, width, at)) = self.layout().filter(|_| !self.elements().all(&keeps)) else {
             return Some(self.clone());
         };
         let words: Vec<&[u8]> = Arguments::of(&self.command).collect();
-        let kept = words[2..].chunks_exact(width).filter(|element| keeps(element[at])).flatten();
-        let words: Vec<&[u8]> = words[..2].iter().chain(kept).copied().collect();
+        let kept = words[head..].chunks_exact(width).filter(|element| keeps(element[at])).flatten();
+        let words: Vec<&[u8]> = words[..head].iter().chain(kept).copied().collect();
         let mut command = Vec::new();
         encode::command(&words, &mut command);
-        Effect::new(self.head, self.database, command.into()).filter(|_| words.len() > 2)
+        Effect::new(self.head, self.database, command.into()).filter(|_| words.len() > head)
     }
 
     /// Returns the deadlines that the effect has found or sets, also that of a field.

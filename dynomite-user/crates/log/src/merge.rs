@@ -74,6 +74,8 @@ pub struct Setting {
     pub is_concurrent: bool,
     /// A concurrent effect has found or set a deadline.
     pub has_deadlines: bool,
+    /// A concurrent effect has created the key.
+    pub is_created: bool,
     /// A key may vanish here by eviction, as it does at a deadline.
     pub may_be_evicted: bool,
     /// The last change of the key's deadline here has removed it.
@@ -125,7 +127,7 @@ impl History {
                 let changes = self.changes.get_or_insert_default();
                 let latest = &mut changes.latest[class_of(kind) as usize];
                 *latest = stamp.max(*latest);
-                for element in effect.elements() {
+                for element in effect.elements().filter(|_| kind != Kind::Other) {
                     let stamps = changes.elements.entry(effect.command.slice_ref(element)).or_default();
                     let last = &mut stamps[usize::from(kind == Kind::HashAdd)];
                     *last = stamp.max(*last);
@@ -144,8 +146,15 @@ impl History {
             return Merged::unopposed(entry, effect);
         }
         let (has_deadlines, is_persisted) = (self.deadline.is_some(), self.lives.is_persisted());
-        let setting =
-            Setting { is_concurrent: true, has_deadlines, may_be_evicted: false, is_persisted, millis: entry.millis() };
+        let is_created = kind != Kind::Overwrite && self.lives.is_created_without(entry);
+        let setting = Setting {
+            is_concurrent: true,
+            has_deadlines,
+            is_created,
+            may_be_evicted: false,
+            is_persisted,
+            millis: entry.millis(),
+        };
         let mut merged = Merged { effects: SmallVec::new(), setting, differs: false, lacks: false };
         if self.overwritten > stamp && Rule::Skip.holds() {
             return merged;
@@ -183,7 +192,8 @@ impl History {
             Some(changes) => changes.trims.spare_later(stamp, effect),
             None => effect,
         };
-        let Some(changes) = self.changes.as_ref().filter(|_| is_later(class as usize)) else {
+        // A write that commutes with nothing is still overwritten by a later write of its field or member.
+        let Some(changes) = self.changes.as_ref().filter(|_| is_later(class as usize) || is_unordered) else {
             merged.effects.push((effect, ending));
             return merged;
         };
@@ -228,8 +238,7 @@ pub fn judge_probe(here: i64, there: i64, setting: Setting) -> Option<Trouble> {
     let is_explained = here == -1 && setting.is_persisted;
     if here == UNPROBED || !Rule::Probe.holds() {
         None
-    } else if here == ABSENT && setting.is_concurrent && setting.may_be_evicted {
-        // Even if the origin has found no key, a concurrent write may have created one.
+    } else if here == ABSENT && setting.is_created && setting.may_be_evicted {
         Some(Trouble::Lacks)
     } else if here.min(0) == there.min(0) {
         None
@@ -241,6 +250,11 @@ pub fn judge_probe(here: i64, there: i64, setting: Setting) -> Option<Trouble> {
     } else {
         Some(Trouble::Differs)
     }
+}
+
+/// Returns true if the origin of an effect has probably evicted a key that this replica has kept.
+pub fn has_kept(here: i64, there: i64, setting: Setting) -> bool {
+    there == ABSENT && here > ABSENT && setting.may_be_evicted && !setting.is_created
 }
 
 /// The histories of the keys of some applied entries. It may be cleared at any time.

@@ -41,7 +41,7 @@ impl Ending {
     }
 }
 
-/// An effect that has set or removed the deadline, and its entry.
+/// An effect that has created or deleted the key or changed its deadline, and its entry.
 #[derive(Clone, Copy)]
 struct Change {
     stamp: Stamp,
@@ -51,10 +51,18 @@ struct Change {
     number: u64,
 }
 
+impl Change {
+    fn is_unseen_by(&self, entry: &Entry) -> bool {
+        self.origin != entry.origin && entry.seen.get(self.origin) < self.number
+    }
+}
+
 /// The lives of one key, as far as its applied effects show them.
 #[derive(Clone, Default)]
 pub struct Lives {
+    /// The last change of the deadline, and the last creation or overwrite.
     last: Option<Change>,
+    beginning: Option<Change>,
     /// The last update that has found no key.
     created: Stamp,
     /// When a deadline was first changed, in milliseconds.
@@ -77,16 +85,27 @@ fn set_behind(entry: &Entry, update: &Effect) -> Option<u64> {
 impl Lives {
     pub fn add(&mut self, entry: &Entry, effect: &Effect) {
         let stamp = entry.stamp();
-        if effect.head.probe == ABSENT && effect.may_create() {
+        let (deadline, is_deletion) = (effect.head.deadline, effect.is_deletion());
+        let change = Change { stamp, deadline, is_deletion, origin: entry.origin, number: entry.number };
+        let is_later = |last: Option<Change>| last.is_none_or(|last| last.stamp <= stamp);
+        let is_creation = effect.head.probe == ABSENT && effect.may_create();
+        if is_creation {
             self.created = self.created.max(stamp);
+        }
+        if (is_creation || effect.head.kind == Kind::Overwrite) && is_later(self.beginning) {
+            self.beginning = Some(change);
         }
         if effect.head.kind == Kind::Deadline && found(effect).is_some() {
             self.extended_at = self.extended_at.into_iter().chain([stamp.millis()]).min();
         }
-        if effect.changes_deadline() && self.last.is_none_or(|last| last.stamp <= stamp) {
-            let (deadline, is_deletion) = (effect.head.deadline, effect.is_deletion());
-            self.last = Some(Change { stamp, deadline, is_deletion, origin: entry.origin, number: entry.number });
+        if effect.changes_deadline() && is_later(self.last) {
+            self.last = Some(change);
         }
+    }
+
+    /// Returns true if a write that this entry has not seen has created the key.
+    pub fn is_created_without(&self, entry: &Entry) -> bool {
+        self.beginning.is_some_and(|beginning| !beginning.is_deletion && beginning.is_unseen_by(entry))
     }
 
     /// Returns true if the last change of the deadline has removed it, and no new life has begun since.
@@ -96,7 +115,7 @@ impl Lives {
 
     /// Returns the last change of the deadline, if this entry has not seen it.
     fn unseen(&self, entry: &Entry) -> Option<Change> {
-        self.last.filter(|last| last.origin != entry.origin && entry.seen.get(last.origin) < last.number)
+        self.last.filter(|last| last.is_unseen_by(entry))
     }
 
     /// Returns the origin and the number of that change's entry, if it has set a deadline.

@@ -13,6 +13,7 @@ use super::Replica;
 use super::flight::Flight;
 use super::steps::Step;
 use crate::context::Context;
+use crate::dirty::DirtyKey;
 use crate::effect::streams::reads_next_entries;
 use crate::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED};
 use crate::entry::Entry;
@@ -28,7 +29,7 @@ const BYTES_MAX: usize = 4 << 20;
 /// A subscriber gets no message that was published longer ago.
 const MESSAGE_AGE_MAX: Duration = Duration::from_secs(10);
 /// A deadline that stands for one that a later effect replaces.
-const FAR: &[u8] = b"9000000000000";
+pub const FAR: i64 = 9_000_000_000_000;
 
 /// The value of a key at another replica.
 pub struct Copy {
@@ -226,7 +227,7 @@ impl Replica {
             if keeps_alive && effect.head.deadline.is_some() {
                 let mut words: Vec<&[u8]> = Arguments::of(&effect.command).collect();
                 words.pop();
-                flight.batch.push_words(&[&words[..], &[FAR]].concat());
+                flight.batch.push_words(&[&words[..], &[FAR.to_string().as_bytes()]].concat());
             } else {
                 flight.batch.push(&effect.command_for_datastore());
             }
@@ -315,7 +316,9 @@ impl Replica {
                 let has_passed = |probe: i64| u64::try_from(probe).is_ok_and(|deadline| deadline <= own.millis());
                 missing.iter().any(|(_, effect)| effect.head.kind == Kind::Deadline && has_passed(effect.head.probe))
             };
-            if logged.is_some_and(is_suspect) && !self.dirty.is_wanted(&key) {
+            // Or the sender may have evicted the key, and have only the updates since then.
+            let is_worse = |own: &Entry| is_suspect(own) || self.dirty.get(&key).is_some_and(DirtyKey::is_kept);
+            if logged.is_some_and(is_worse) && !self.dirty.is_wanted(&key) {
                 flight.steps.push(Step::Raise(key, Trouble::Differs));
                 continue;
             }
@@ -331,9 +334,10 @@ impl Replica {
             let bare = flight.batch.select_for(&key);
             flight.batch.push(&restore.command_for_datastore());
             flight.steps.push(Step::Restored { key: key.clone(), trouble, extended_to });
-            if let Some(deadline) = deadline.map(|deadline| deadline.to_string()) {
+            if let Some(deadline) = deadline {
                 let is_extended = is_extended(sequence.iter().flat_map(|merged| &merged.effects));
-                flight.batch.push_words(&[b"PEXPIREAT", bare, if is_extended { FAR } else { deadline.as_bytes() }]);
+                let deadline = if is_extended { FAR.to_string() } else { deadline.to_string() };
+                flight.batch.push_words(&[b"PEXPIREAT", bare, deadline.as_bytes()]);
                 flight.steps.push(Step::Ignored);
             }
             self.plan_merged(&key, &sequence, flight, cx);

@@ -208,7 +208,11 @@ impl Replica {
             // A value that has got an extension in time is better than one that has expired before it.
             let has_survived =
                 image.dump.is_some() && image.extended_to == 0 && self.dirty.extended_to(&image.key) != 0;
-            let is_better = image.trouble < own || has_survived && [image.trouble, own] == [Some(Trouble::Lacks); 2];
+            // The sender may have evicted a key that has got such an extension, and a third replica may have kept it.
+            let is_extended = own == Some(Trouble::Lacks) && cx.wall_micros / 1000 < self.dirty.extended_to(&image.key);
+            let may_be_evicted = image.dump.is_none() && is_extended && self.eviction.may_have_evicted();
+            let is_better = image.trouble < own && !may_be_evicted
+                || has_survived && [image.trouble, own] == [Some(Trouble::Lacks); 2];
             if !is_better && self.dirty.on_no_better_value(&image.key, from, image.trouble) {
                 // The answers stay until every key has had its turn.
                 self.copying.forgets_at = cx.now + ANSWER_TIMEOUT;
@@ -298,6 +302,7 @@ impl Replica {
             }
             self.dirty.clear(&key, &mut cx.out.records);
             self.mark_dirty(&key, Trouble::Differs, cx);
+            self.dirty.set_agreed(&key);
         }
     }
 
@@ -437,6 +442,12 @@ impl Replica {
         for key in &flight.imaged {
             let value = read_dump(key, replies).filter(|_| self.dirty.trouble(key) == Some(Trouble::Differs));
             let Some((dump, deadline)) = value else { continue };
+            // The image of an evicted key would delete it everywhere.
+            let is_unchecked = self.dirty.get(key).is_some_and(|dirty| !dirty.is_agreed() && !dirty.is_urgent());
+            if dump.is_none() && is_unchecked && self.eviction.may_have_evicted() {
+                self.mark_dirty(key, Trouble::Lacks, cx);
+                continue;
+            }
             let (restore, start) = (Effect::restoring(key, dump), effects.len());
             Head { kind: Kind::Image, deadline, ..restore.head }.write(&restore.command, effects);
             move_into(restore.database, effects, start);

@@ -4,13 +4,14 @@ use bytes::Bytes;
 use dynomite_protocol::{Database, Refusal};
 
 use super::Replica;
+use super::apply::FAR;
 use super::copying::dump_of;
 use super::flight::Flight;
 use crate::batch::Frames;
 use crate::context::Context;
 use crate::effect::forms::is_repeated_change;
 use crate::effect::{UNPROBED, integer};
-use crate::merge::{Setting, judge_probe, may_have_expired};
+use crate::merge::{Setting, has_kept, judge_probe, may_have_expired};
 use crate::message::{Image, Trouble};
 
 /// The use of the next reply. `Raise` and `Flushed` have none.
@@ -63,6 +64,28 @@ impl Replica {
         self.dirty.mark_as_refused(key, &mut cx.out.records);
     }
 
+    fn on_probe(
+        &mut self,
+        key: &[u8],
+        (here, there): (i64, i64),
+        setting: Setting,
+        extension: Option<u64>,
+        cx: &mut Context,
+    ) {
+        if let Some(trouble) = judge_probe(here, there, setting) {
+            // During a rebuild this replica's value is not as good as the origin's.
+            self.mark_dirty(key, if self.phase.is_whole() { trouble } else { Trouble::Tainted }, cx);
+        }
+        if has_kept(here, there, setting) {
+            self.dirty.set_kept(key);
+        }
+        if let Some(deadline) = extension {
+            let is_alive = here == there && self.phase.is_whole() || here == FAR;
+            let is_late = !is_alive && may_have_expired(there, cx.wall_micros / 1000);
+            self.dirty.on_extension(key, deadline, is_late, &mut cx.out.records);
+        }
+    }
+
     pub(super) fn complete_steps(&mut self, flight: &Flight, replies: &mut Frames<'_>, cx: &mut Context) {
         for step in &flight.steps {
             let reply = if let Step::Raise(..) | Step::Flushed(_) = step { &[] } else { replies.take_one() };
@@ -71,18 +94,7 @@ impl Replica {
                 Step::Ignored => {}
                 Step::Probe { key, there, setting, extension } => {
                     let reply = reply.strip_prefix(b"*1\r\n").unwrap_or(reply);
-                    let trouble = judge_probe(integer(reply).unwrap_or(UNPROBED), *there, *setting);
-                    // During a rebuild this replica's value is not as good as the origin's.
-                    let trouble = trouble.map(|trouble| if self.phase.is_whole() { trouble } else { Trouble::Tainted });
-                    trouble.into_iter().for_each(|trouble| self.mark_dirty(key, trouble, cx));
-                    if let Some(deadline) = *extension {
-                        self.dirty.on_extension(
-                            key,
-                            deadline,
-                            may_have_expired(*there, cx.wall_micros / 1000),
-                            &mut cx.out.records,
-                        );
-                    }
+                    self.on_probe(key, (integer(reply).unwrap_or(UNPROBED), *there), *setting, *extension, cx);
                 }
                 // No conflict makes an overwrite fail.
                 Step::Restored { key, .. } | Step::Effect { key, overwrites: true, .. } if is_error => {
@@ -113,6 +125,7 @@ impl Replica {
                         self.mark_dirty(key, Trouble::Differs, cx);
                     }
                     trouble.iter().for_each(|trouble| self.mark_dirty(key, *trouble, cx));
+                    self.dirty.set_agreed(key);
                     if *extended_to != 0 {
                         self.inherit_extension(key, *extended_to, cx);
                     }
