@@ -71,6 +71,8 @@ pub const CHANGES: &[Fault] =
 /// A datastore lags if it takes so many microseconds for a command.
 const LAGGING: u64 = 1000;
 pub const YEAR: i64 = 365 * 86_400_000;
+/// After the end of that fault it still works so many milliseconds on its last batch, which could otherwise take minutes.
+const BACKLOG_MAX: u64 = 2500;
 
 impl Fault {
     /// Returns true if the fault strikes only the hosts that an episode has chosen for a loss.
@@ -150,6 +152,7 @@ pub fn inject(fault: Fault, at: usize, world: &mut World) {
             (node.is_datastore_up, node.datastore.is_refusing, node.is_disk_full) = (true, false, false);
             node.slowness.micros_per_command %= LAGGING;
             node.jump = 0;
+            node.end_backlog_by(world.now + BACKLOG_MAX);
             world.start(at);
         }
         Fault::DatastoreDown | Fault::LostConnection => {

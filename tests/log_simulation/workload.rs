@@ -148,10 +148,10 @@ impl Workload {
         let (inbox, key) = (std::mem::take(&mut client.inbox), &mut self.keys[pending.key]);
         let (request, mut words) = (&mut key.history[pending.request], wire::read(&inbox, pending.form));
         client.pending = None;
+        let is_simple = request.commands.iter().all(|words| is_simple(words)) || request.is_read();
         if key.menu.has_several_types() && words.as_ref().is_err_and(|error| error.starts_with("WRONGTYPE")) {
             (request.commands, words) = (Vec::new(), Ok(Vec::new()));
         }
-        let is_simple = request.commands.iter().all(|words| is_simple(words)) || request.is_read();
         self.attempts.push(Attempt {
             node: client.node,
             level: request.level,

@@ -88,6 +88,11 @@ impl Node {
         self.works_until / 1000 > now
     }
 
+    /// The datastore is fast again, also for the batch in progress, which ends by this time.
+    pub fn end_backlog_by(&mut self, time: u64) {
+        (self.works_until, self.replies_at) = (self.works_until.min(time * 1000), self.replies_at.min(time));
+    }
+
     fn add_work(&mut self, work: Work, now: u64) {
         let micros =
             work.commands * self.slowness.micros_per_command + work.bytes * self.slowness.nanos_per_byte / 1000;
