@@ -51,26 +51,22 @@ pub const KNOWN: &[Known] = &[
         example: Some((&[Feature::Overflow], &[Fault::CutDatacenter], 0)),
     },
     Known {
+        name: "datacenter serves nothing after an overflow",
+        description: "The replicas that have served during an outage are rebuilt when it ends, and their requests wait or fail.",
+        kinds: &[Kind::Progress],
+        applies: |evidence| evidence.attempt.is_some_and(|one| evidence.run.timeline.waits_for_overflowed(one)),
+        example: Some((&[Feature::Overflow, Feature::OwnKeys], &[Fault::CutDatacenter], 0)),
+    },
+    Known {
         name: "flushed datastore is trusted",
         description: "No replica notices that a datastore has lost its keys and kept its marker.",
         kinds: &[Kind::Value, Kind::Differing],
         applies: |evidence| evidence.key_precedes(Fault::FlushKeys),
         example: Some((&[Feature::Flushes], &[Fault::FlushKeys], 0)),
     },
-    Known {
-        name: "flushed markers divide the cluster",
-        description: "All datastores lose their markers. Each datacenter chooses its own source, and one hangs or loses writes.",
-        kinds: &[Kind::Stuck, Kind::Value],
-        applies: |evidence| {
-            let Run { injected, world, .. } = evidence.run;
-            injected.iter().any(|one| one.fault == Fault::FlushMarker)
-                && world.nodes.iter().any(|node| node.place.datacenter > 0)
-        },
-        example: Some((&[Feature::Flushes], &[Fault::FlushMarker], 0)),
-    },
     cost(
         "entries are sent again",
-        "Entries are sent again while they are still on a link.",
+        "A replica fetches entries again that are still on a slow link.",
         &[Kind::Cost(Cause::Resends)],
     ),
     cost(

@@ -55,6 +55,10 @@ mod schedule;
 #[cfg(test)]
 mod shards;
 #[cfg(test)]
+mod sources;
+#[cfg(test)]
+mod stalls;
+#[cfg(test)]
 mod surroundings;
 mod verdict;
 #[cfg(test)]

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | a node of the scope is killed | then, or in the next 0.5 s |
 //! | a node of the scope stops, is paused, or loses a link, its datastore, its disk or its state | then, or in the next 2 s |
+//! | a link of the scope is dead, and a fault elsewhere may take away its relay | the same |
 //! | the client's node stops or is paused | meanwhile, or in the next second |
 //! | a datastore of the scope lags | the same |
 //! | the client's node reaches no sound replica, or at a quorum level no sound majority | the same |
@@ -61,10 +62,13 @@ struct Health {
     /// The datastore takes long enough to fail a request, but it may answer often enough to keep its role.
     slow: u64,
     rebuilding: u64,
+    /// Being rebuilt since a log has overflowed. That is no cause, and only `waits_for_overflowed` reads it.
+    overflowed: u64,
     /// The number of changes of the ring that may be in progress.
     changes: usize,
 }
 
+#[derive(Clone)]
 struct Period {
     from: u64,
     health: Health,
@@ -85,6 +89,12 @@ pub struct Timeline {
     struck: u64,
     faulty_at: u64,
     has_settled: bool,
+    /// Since the cluster has last settled: the nodes that have had a dead link, and whether a log has overflowed.
+    cut: u64,
+    has_overflowed: bool,
+    overflowed: u64,
+    /// The entries that each node had dropped at its limit when it was last observed.
+    dropped: Vec<u64>,
 }
 
 fn nodes_of(bits: u64) -> impl Iterator<Item = usize> {
@@ -137,6 +147,10 @@ impl Timeline {
             struck: 0,
             faulty_at: 0,
             has_settled: false,
+            cut: 0,
+            has_overflowed: false,
+            overflowed: 0,
+            dropped: vec![0; world.nodes.len()],
         }
     }
 
@@ -157,7 +171,7 @@ impl Timeline {
     /// All nodes claim to be ready, so their earlier faults explain nothing any more. Several nodes that have lost their votes get
     /// them back only in an election, and their status does not show that.
     pub fn on_settled(&mut self) {
-        (self.changes, self.has_settled) = (0, true);
+        (self.changes, self.has_settled, self.cut, self.has_overflowed) = (0, true, 0, false);
         if self.rebuilding.is_power_of_two() || self.faulty_at == 0 {
             self.rebuilding = 0;
         }
@@ -178,9 +192,34 @@ impl Timeline {
         self.rebuilding != 0
     }
 
+    pub fn has_been_cut(&self, node: usize) -> bool {
+        self.cut & 1 << node != 0
+    }
+
+    /// Asks the writers which of them are being rebuilt since a log has overflowed.
+    pub fn observe_overflows(&mut self, world: &World) {
+        self.overflowed = 0;
+        for (at, status) in
+            world.nodes.iter().enumerate().filter_map(|(at, node)| Some((at, node.writer.as_ref()?.status())))
+        {
+            let dropped = status.counts.entries_overflowed;
+            self.has_overflowed |= dropped > std::mem::replace(&mut self.dropped[at], dropped);
+            let is_rebuilt = status.obstacle.is_some_and(|why| why.contains("being rebuilt"));
+            self.overflowed |= u64::from(self.has_overflowed && is_rebuilt) << at;
+        }
+    }
+
+    /// Returns true if a reply would be explained, had those replicas lost their state.
+    pub fn waits_for_overflowed(&self, attempt: &Attempt) -> bool {
+        let mut periods = self.between(attempt.began.saturating_sub(SILENCE_NOTICED), attempt.ended).to_vec();
+        periods.iter_mut().for_each(|period| period.health.rebuilding |= period.health.overflowed);
+        let (racks, datacenters) = (self.racks.clone(), self.datacenters.clone());
+        Timeline { racks, datacenters, periods, dropped: Vec::new(), ..*self }.explains(attempt, false)
+    }
+
     /// Records the present faults. The caller does that after every step and every fault.
     pub fn observe(&mut self, world: &World) {
-        let mut health = Health::default();
+        let mut health = Health { overflowed: self.overflowed, ..Health::default() };
         for (at, node) in world.nodes.iter().enumerate().filter(|(_, node)| !node.place.tokens.is_empty()) {
             let is_sick = !node.is_datastore_up
                 || node.datastore.is_refusing
@@ -206,8 +245,10 @@ impl Timeline {
         if last.is_some_and(|last| last.health == health && last.cuts == world.cuts && last.struck | self.struck == 0) {
             return;
         }
+        self.cut |= world.cuts.iter().fold(0, |all, (one, other)| all | 1 << one | 1 << other);
         let before = last.map_or(health, |last| last.health);
         let new_cuts = world.cuts.iter().filter(|cut| last.is_none_or(|last| !last.cuts.contains(cut)));
+        let has_new_cut = new_cuts.clone().next().is_some();
         let ends = new_cuts.filter(|(one, other)| group_of(&self.datacenters, *one) & 1 << other != 0);
         let struck = std::mem::take(&mut self.struck)
             | health.silent & !before.silent
@@ -215,7 +256,11 @@ impl Timeline {
             | ends.fold(0, |all, (one, other)| all | 1 << one | 1 << other);
         // A node that leaves the ring ends, too.
         let killed = health.down & !before.down | before.members & !health.members;
-        self.periods.push(Period { from: world.now, health, cuts: world.cuts.clone(), killed, struck });
+        let mut period = Period { from: world.now, health, cuts: world.cuts.clone(), killed, struck };
+        // The two ends of a dead link may reach each other through any datacenter.
+        let struck_far = |datacenter: &&u64| has_new_cut || (killed | struck) & !**datacenter != 0;
+        period.struck |= self.datacenters.iter().filter(struck_far).map(|one| period.cut_within(*one)).sum::<u64>();
+        self.periods.push(period);
     }
 
     fn between(&self, from: u64, to: u64) -> &[Period] {

@@ -3,8 +3,10 @@
 //! No replica is being rebuilt at the start of an episode. In a narrow seed only one host loses state in it. A wide seed has the same
 //! kind of schedule, with the clients of `workload` and with random features.
 
+use dynomite_tests::resp::words;
+
 use crate::clients::Clients;
-use crate::datastore::Policy;
+use crate::datastore::{OWN_DATABASE, Policy};
 use crate::faults::{CHANGES, FAULTS, Fault, inject, outvotes_clock};
 use crate::features::{Feature, Features};
 use crate::host::Restored;
@@ -90,6 +92,14 @@ impl World {
 
     pub fn clocks(&self) -> impl Iterator<Item = u64> {
         (0..self.nodes.len()).map(|at| self.clock(at))
+    }
+
+    /// Returns true if a marker in this datastore names an open decision or a wrong key.
+    pub fn may_have_wrong_keys(&self, at: usize) -> bool {
+        let [markers, _] = dynomite_log::Settings::default().own_keys();
+        let (mut datastore, question) = (self.nodes[at].datastore.clone(), words(&format!("HGETALL {markers}")));
+        let (reply, _) = datastore.serve(&mut OWN_DATABASE.into(), &question, self.wall_millis(at));
+        dynomite_log::Value::of(&reply).texts().into_iter().any(dynomite_log::may_have_wrong_keys)
     }
 }
 
@@ -219,7 +229,9 @@ impl Run {
             // Each side needs writes that no log has any more.
             let has_had = |fault| self.injected.iter().any(|one| one.fault == fault);
             let has_gap = self.features.has(Feature::Overflow) || self.losses.has_lost_log_after_data();
-            let causes = self.losses.racks_of_episode() + usize::from(has_gap);
+            // Only the lost log could tell a void decision from the writes that a node has taken while it was cut off.
+            let is_mixed = self.timeline.has_been_cut(at) && self.world.may_have_wrong_keys(at);
+            let causes = self.losses.racks_of_episode() + usize::from(has_gap || is_mixed);
             if causes < 2 && !has_had(Fault::RemoveRunning) && !has_had(Fault::FlushMarker) {
                 return Err(self.stuck(&format!("node {at} has diverged, although its log has all that it lacks")));
             }
@@ -360,6 +372,9 @@ impl Run {
 
     fn step(&mut self) -> Result<(), String> {
         self.world.step();
+        if self.features.has(Feature::Overflow) && self.world.now.is_multiple_of(20) {
+            self.timeline.observe_overflows(&self.world);
+        }
         self.timeline.observe(&self.world);
         if let Some(workload) = &mut self.workload {
             let replies: Vec<_> = self.world.replies.extract_if(.., |(client, _)| *client >= FIRST_CLIENT).collect();

@@ -56,6 +56,8 @@ mod writer;
 
 pub use clocks::DIFFERENCE_MAX as CLOCK_DIFFERENCE_MAX;
 pub use effect::{FUNCTIONS, Value};
+#[cfg(feature = "testing")]
+pub use marker::may_have_wrong_keys;
 pub use marker::{ONLY_FIRST_DATABASE, first_marker};
 pub use members::Ring;
 pub use position::{NodeId, Vector};

@@ -34,6 +34,8 @@ pub struct Seeking {
     pub backlog: Option<Vector>,
     /// Since when the datastore is known to have writes that no reachable log has.
     pub is_ahead_since: Option<Moment>,
+    /// Since when all replicas are heard, and none that needs a source has a better datastore.
+    pub is_best_since: Option<Moment>,
 }
 
 #[derive(Clone)]

@@ -169,7 +169,7 @@ impl Replica {
             Message::Images { id, images, taken } => self.on_images(from, id, images, taken, cx),
             Message::Keys { id, keys, cursor, session } => self.on_keys(id, &keys, cursor, session, cx),
             _ if !is_in_group => {}
-            Message::RequestVote { .. } if !self.may_vote_for(from, cx) => {}
+            Message::RequestVote { position, .. } if !self.may_vote_for(from, position, cx) => {}
             Message::RequestVote { .. } => self.election.on_vote_request(from, &message, &self.store, cx),
             Message::Vote { term, is_pre_vote, origin } => {
                 self.election.on_vote(Voter(from, origin), (term, is_pre_vote), Vector::default(), &mut self.store, cx);

@@ -117,7 +117,7 @@ impl Replica {
             Progress::Again => flight.batch.send(&mut cx.out.to_datastore),
             Progress::Broken => cx.out.closes_datastore = true,
             Progress::Refused(error) => {
-                self.session.finish().return_jobs(cx);
+                self.session.finish().return_jobs(Event::Returned, cx);
                 self.session.refuse(format!("the datastore refuses the log's writes: {error}"), cx.now);
                 self.window.clear();
                 self.libraries.invalidate();
@@ -185,7 +185,7 @@ impl Replica {
                 if let Some(entry) = flight.entry.filter(|_| !flight.decides()) {
                     self.make_entry(&flight, entry, Bytes::new(), &[], cx);
                 }
-                return flight.return_jobs(cx);
+                return flight.return_jobs(Event::Voided, cx);
             }
         }
         let mut replies = Frames(all);

@@ -56,8 +56,9 @@ impl Flight {
         self.term.is_some()
     }
 
-    pub fn return_jobs(&self, cx: &mut Context) {
-        cx.events.extend(self.jobs.iter().filter(|job| job.is_awaited).map(|job| Event::Voided(job.task())));
+    /// The calls are routed again. `event` says whether the datastore may have executed them.
+    pub fn return_jobs(&self, event: fn(u64) -> Event, cx: &mut Context) {
+        cx.events.extend(self.jobs.iter().filter(|job| job.is_awaited).map(|job| event(job.task())));
     }
 
     /// The batch makes no entry. A decision that was never proposed is void, and its calls are repeated. But without another

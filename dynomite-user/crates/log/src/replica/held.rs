@@ -1,14 +1,17 @@
 //! Replies and images that contain decisions. They leave when the fate of these decisions is known.
 
+use std::collections::HashSet;
+
 use dynomite_base::Moment;
 
 use super::Replica;
 use super::flight::Flight;
 use crate::call::Replies;
 use crate::context::{Context, Event};
+use crate::effect::{Effect, Kind};
 use crate::entry::Term;
 use crate::marker::Executed;
-use crate::message::{Message, ReplicaReport};
+use crate::message::{Image, Message, ReplicaReport};
 use crate::position::{NodeId, Vector};
 use crate::rules::{Rule, invariant};
 use crate::view::View;
@@ -63,8 +66,17 @@ impl Replica {
     }
 
     /// Sends a message with values of the datastore, as soon as they contain no open decision.
-    pub(super) fn send_when_committed(&mut self, to: NodeId, message: Message, deadline: Moment, cx: &mut Context) {
-        match self.open_decision() {
+    ///
+    /// Without a majority a decision stays open, so the images of other keys must not wait for it.
+    pub(super) fn send_when_committed(&mut self, to: NodeId, mut message: Message, deadline: Moment, cx: &mut Context) {
+        let mut open = self.open_decision();
+        if let (Some(last), Message::Images { images, taken, .. }) = (open, &mut message)
+            && !self.may_have_written(last, images)
+        {
+            taken.meet(self.store.logged());
+            open = None;
+        }
+        match open {
             None => cx.send(to, message),
             decision => {
                 let release = Release::Message(to, message);
@@ -78,6 +90,14 @@ impl Replica {
                 });
             }
         }
+    }
+
+    /// Returns true if one of the open decisions up to `last` may have written the key of an image.
+    fn may_have_written(&self, last: Executed, images: &[Image]) -> bool {
+        let keys: HashSet<&[u8]> = images.iter().map(|image| &image.key[..]).collect();
+        let writes = |effect: Effect| effect.head.kind == Kind::Flush || keys.contains(&effect.key[..]);
+        let mut open = self.store.logged().get(last.stream) + 1..=last.number;
+        open.any(|number| self.entry(last.stream, number).is_none_or(|entry| entry.effects().any(writes)))
     }
 
     fn fate(&self, Executed { stream, term, number }: Executed) -> Fate {

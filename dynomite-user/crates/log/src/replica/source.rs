@@ -5,13 +5,17 @@
 
 use std::time::Duration;
 
+use dynomite_base::Moment;
+
 use super::Replica;
 use super::witnesses::unheard_neighbours;
 use crate::context::Context;
+use crate::entry::Term;
 use crate::history;
 use crate::identity::Unlogged;
 use crate::marker::{Executed, Marker};
 use crate::message::{Content, ReplicaReport};
+use crate::peers::HEARD_FOR;
 use crate::phase::Stage;
 use crate::position::{GENERATION, NodeId, Origin, Vector};
 use crate::record::Record;
@@ -23,6 +27,9 @@ use crate::view::View;
 const FOREIGN_PERIOD: Duration = Duration::from_secs(1);
 /// Entries count as lost when no reachable log has got them within this time.
 const SUPPLY_TIME: Duration = Duration::from_secs(1);
+/// A datastore becomes the source when it has been the best one for so long. A score changes with a new connection, and two
+/// replicas that each go by an older report of the other one would both become the source.
+const BEST_TIME: Duration = HEARD_FOR;
 
 /// How the history of the datastore relates to that of the complete replicas.
 enum Verdict {
@@ -54,6 +61,7 @@ impl Replica {
         let is_founder = cx.reachable().any(|(_, report)| report.founders.contains(&self.election.origin()));
         let has_sources = cx.sources().next().is_some();
         let (is_late, has_marker) = (!is_founder && has_sources, self.phase.survey().marker.is_some());
+        let best_since = self.phase.seeking_mut().and_then(|seeking| seeking.is_best_since.take()).unwrap_or(cx.now);
         // With a marker the keys are those of a rebuild.
         if is_late && has_marker {
             self.identity.disown_keys();
@@ -62,10 +70,10 @@ impl Replica {
             self.phase.enter(Stage::Foreign);
             cx.out.closes_datastore |= cx.now.since(self.phase.survey().since) >= FOREIGN_PERIOD;
         } else if has_sources {
-            self.compare_with_sources(cx);
+            self.compare_with_sources(best_since, cx);
         } else {
             self.go_on_seeking(false, cx);
-            self.begin_if_best(cx);
+            self.begin_if_best(best_since, cx);
         }
     }
 
@@ -79,7 +87,13 @@ impl Replica {
         seeking.is_ahead_since.map_or(Duration::ZERO, |since| view.now.since(since))
     }
 
-    fn compare_with_sources(&mut self, cx: &mut Context) {
+    /// The datastore is still the best one. Returns for how long it has been that.
+    fn go_on_as_best(&mut self, since: Moment, view: &View) -> Duration {
+        self.phase.seeking_mut().into_iter().for_each(|seeking| seeking.is_best_since = Some(since));
+        view.now.since(since)
+    }
+
+    fn compare_with_sources(&mut self, best_since: Moment, cx: &mut Context) {
         let (logged, mut available) = (self.store.logged(), Vector::default());
         cx.reachable().for_each(|(_, report)| available.join(&report.logged));
         available.meet(&self.phase.survey().marker.as_ref().map(Marker::reached).unwrap_or_default());
@@ -99,7 +113,9 @@ impl Replica {
             Verdict::Included => None,
             Verdict::Mergeable(unlogged) => Some(unlogged),
             Verdict::Ahead => {
-                if self.go_on_seeking(true, cx) >= SUPPLY_TIME && self.is_furthest_ahead(cx) && !self.is_busy() {
+                self.go_on_seeking(true, cx);
+                // A replica that has just returned may have the entries as proposals, which its election commits.
+                if self.is_furthest_ahead(cx) && self.go_on_as_best(best_since, cx) >= SUPPLY_TIME && !self.is_busy() {
                     tracing::warn!("this datastore has writes that no other replica has, so they are rebuilt from it");
                     self.become_source(Vector::default(), Vec::new(), cx);
                 }
@@ -183,11 +199,28 @@ impl Replica {
     }
 
     /// Returns true while a leader that is elected with this replica's vote might lack decisions that its datastore has.
-    pub(super) fn withholds_vote(&self, view: &View) -> bool {
-        let is_ahead = || view.sources().next().is_some() && !matches!(self.judge(view), Verdict::Included);
+    /// `candidate` is another replica with the position of its last decision.
+    pub(super) fn withholds_vote(&self, candidate: Option<(NodeId, (Term, u64))>, view: &View) -> bool {
+        let is_ahead = || {
+            view.sources().next().is_some()
+                && !matches!(self.judge(view), Verdict::Included)
+                && !candidate.is_some_and(|candidate| self.is_proposed_by(candidate, view))
+        };
         matches!(self.phase.stage(), Stage::Seeking(_))
             && !self.election.is_voter()
             && (!self.session.has_answered() || is_ahead())
+    }
+
+    /// Returns true if a candidate has proposed every decision that the datastore has in addition to the log. A follower commits
+    /// before its leader does, so after the loss of its log such decisions are only proposals.
+    fn is_proposed_by(&self, (candidate, (term, last)): (NodeId, (Term, u64)), view: &View) -> bool {
+        self.phase.claim().zip(view.peers.last_report(candidate)).is_some_and(|(marker, report)| {
+            let lost = history::beyond(&marker.reached(), self.store.logged());
+            let lost = lost.filtered(|origin, _| marker.author.is_none_or(|author| author.stream != origin));
+            let is_proposed =
+                |(origin, number)| origin != GENERATION && report.logged.get(origin) > 0 && number <= last;
+            !lost.is_empty() && lost.iter().all(is_proposed) && marker.executed.is_none_or(|one| one.term <= term)
+        })
     }
 
     /// Returns true if all replicas are heard, and no other one that needs a source has more entries.
@@ -203,8 +236,8 @@ impl Replica {
     }
 
     /// No replica is complete. This one begins a cluster, or becomes the source because no other one has better data.
-    fn begin_if_best(&mut self, cx: &mut Context) {
-        if !cx.members.is_replica(cx.id) || self.is_busy() {
+    fn begin_if_best(&mut self, best_since: Moment, cx: &mut Context) {
+        if !cx.members.is_replica(cx.id) {
             return;
         }
         let score_of = |id| match id == cx.id {
@@ -230,9 +263,13 @@ impl Replica {
             false => is_new && is_first_heard && self.store.logged().is_empty() && has_waited,
         };
         let unheard = scores.iter().filter(|(score, _)| score.is_none()).map(|(_, id)| *id).collect();
-        if is_source && is_new {
+        let wait = if is_new || scores.len() == 1 { Duration::ZERO } else { BEST_TIME };
+        if !is_source || self.go_on_as_best(best_since, cx) < wait || self.is_busy() {
+            return;
+        }
+        if is_new {
             self.found(unheard, cx);
-        } else if is_source {
+        } else {
             let keys = self.phase.survey().keys;
             tracing::warn!("no replica is complete, so the others are rebuilt from the {keys} keys of this datastore");
             self.become_source(Vector::default(), unheard, cx);

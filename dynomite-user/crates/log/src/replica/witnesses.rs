@@ -5,6 +5,7 @@
 //! those entries can be merged with the keys of a holder. The rule needs no record, so it also holds after a loss of the log.
 
 use super::Replica;
+use crate::entry::Term;
 use crate::position::{GENERATION, NodeId};
 use crate::rules::Rule;
 use crate::view::View;
@@ -35,12 +36,12 @@ impl Replica {
 
     /// The vote of a replica without voters counts only in a unanimous election, so the candidate must know every holder.
     /// Its own witness may have lost the shard with its disk.
-    pub(super) fn may_vote_for(&self, candidate: NodeId, view: &View) -> bool {
+    pub(super) fn may_vote_for(&self, candidate: NodeId, position: (Term, u64), view: &View) -> bool {
         let knows_holders = || view.members.near().all(|one| one.is_owner || view.peers.lists(candidate, one.id));
         // The positions of two logs say nothing about decisions that one of them has skipped.
         let has_dropped = view.peers.last_report(candidate).is_none_or(|one| one.logged.includes(self.store.floor()));
         !self.awaits_witnesses(view)
-            && !self.withholds_vote(view)
+            && !self.withholds_vote(Some((candidate, position)), view)
             && (has_dropped || !Rule::History.holds())
             && (!self.election.voters().is_empty() || knows_holders())
     }
@@ -49,7 +50,7 @@ impl Replica {
     pub(super) fn may_stand(&self, view: &View) -> bool {
         (self.phase.is_whole() || !self.election.voters().is_empty() || view.has_other_copy())
             && !self.awaits_witnesses(view)
-            && !self.withholds_vote(view)
+            && !self.withholds_vote(None, view)
     }
 
     /// Returns true if the keys of a holder may yet replace this replica's. Its log is then the only source of its writes.

@@ -1,0 +1,35 @@
+//! A broken replica holds up neither the copies nor the requests of the others.
+
+use crate::datastore::OWN_DATABASE;
+use crate::histories::{QUORUM, cluster, status, values};
+use crate::shards::{ask, keys};
+
+#[test]
+fn a_replica_without_a_majority_gives_the_keys_that_its_open_decisions_have_not_written() {
+    let mut world = cluster(&[1, 2], false);
+    let leader = (1..3).find(|at| status(&world, *at).leader == Some(world.id(*at))).unwrap();
+    assert_eq!(ask(&mut world, leader, 0, &format!("{QUORUM};SET open old")), "+OK\r\n+OK\r\n");
+    world.kill(3 - leader, true);
+    assert_eq!(ask(&mut world, leader, 0, "SET open new"), "");
+    world.run(1000);
+    let (source, millis) = (world.id(leader), world.wall_millis(0));
+    world.nodes[leader].datastore.ask(&[b"SET", b"other", b"1"], millis);
+    for (key, expected) in [("other", "1"), ("open", "old")] {
+        world.nodes[0].writer.as_mut().unwrap().copy(source, &[key.as_bytes().into()]);
+        world.run(500);
+        assert_eq!(values(&mut world, key)[0], expected);
+    }
+}
+
+#[test]
+fn a_write_that_a_datastore_has_refused_is_no_repetition() {
+    for at in 0..2 {
+        let mut world = cluster(&[2], false);
+        assert_eq!(ask(&mut world, 0, 0, "SET n 1"), "+OK\r\n");
+        // The source of the following rebuild takes no repeated write for some minutes.
+        (0..2).for_each(|at| world.flush_datastore(at, Some(OWN_DATABASE)));
+        assert_eq!(keys(&mut world), ["n"]);
+        world.nodes[at].datastore.is_refusing = true;
+        assert_eq!(ask(&mut world, at, 1, "INCR n"), ":2\r\n", "node {at}");
+    }
+}
