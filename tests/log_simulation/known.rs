@@ -65,11 +65,6 @@ pub const KNOWN: &[Known] = &[
         example: Some((&[Feature::Flushes], &[Fault::FlushKeys], 0)),
     },
     cost(
-        "entries are sent again",
-        "A replica fetches entries again that are still on a slow link.",
-        &[Kind::Cost(Cause::Resends)],
-    ),
-    cost(
         "whole keys are copied",
         "A write of one member, or RENAME, copies its whole key.",
         &[Kind::Cost(Cause::WholeKeyCopies)],
