@@ -11,7 +11,7 @@ mod troubles;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dynomite_base::Moment;
+use dynomite_base::{Moment, lock};
 use dynomite_mode::{LogView, Start};
 use dynomite_ring::{ConsistencyLevel, Token};
 use dynomite_state::Phase;
@@ -44,6 +44,8 @@ pub struct Modes {
     fault_after: Option<usize>,
     /// The faults since the replicas were last checked, each with its beginning.
     faults: Vec<(Moment, Fault)>,
+    /// When one of them has last killed a node with hints that it cannot save.
+    lost_hints_at: Option<Moment>,
     /// When a node was last stopped or started, or a fault was last in force.
     disturbed_at: Moment,
     /// All nodes have had the log together, and no operator has asked for plain replication since.
@@ -127,6 +129,7 @@ impl Modes {
             shares_at: Moment(0),
             fault_after: None,
             faults: Vec::new(),
+            lost_hints_at: None,
             disturbed_at: Moment(0),
             must_keep_log: false,
             has_plain_keys: false,
@@ -295,6 +298,15 @@ impl World {
         self.faults.push_back((at, fault.clone()));
         self.modes().faults.push((at, fault));
         self.modes().counts.faults += 1;
+    }
+
+    /// Call this before a node is killed.
+    pub(super) fn observe_crash(&mut self, number: usize) {
+        let has_hints =
+            self.members[number].node.iter().any(|node| !node.control.replication.hints.places(0).is_empty());
+        if let Some(modes) = self.modes.as_mut().filter(|modes| has_hints && !lock(&modes.hosts[number].disk).is_kept) {
+            modes.lost_hints_at = Some(self.now);
+        }
     }
 
     /// Follows the mode of each node. Call it after each event.

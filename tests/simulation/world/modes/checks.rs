@@ -141,6 +141,7 @@ impl World {
         let modes = self.modes();
         (modes.unchecked, modes.is_loading) = (keys.end, true);
         modes.faults.clear();
+        modes.lost_hints_at = None;
         self.check_other_program()
     }
 
@@ -188,8 +189,11 @@ impl World {
         })
     }
 
+    /// A write for a replica that is down stays in transit until its hint is delivered.
     fn has_met_crash(&self, key: &Key) -> bool {
+        let lost_hints_at = self.modes.as_ref().and_then(|modes| modes.lost_hints_at);
         self.has_met(key, |fault| matches!(fault, Fault::Crash { .. }))
+            || key.written.zip(lost_hints_at).is_some_and(|((_, first, _), at)| first < at)
     }
 
     /// Returns true if a fault may have kept a write in the log of a node that runs an earlier release now. The other replicas
