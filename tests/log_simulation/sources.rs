@@ -1,8 +1,10 @@
 //! The choice of the datastore from which the others are rebuilt.
 
-use dynomite_tests::resp::words;
+use dynomite_log::{Settings, first_marker};
+use dynomite_ring::PeerId;
+use dynomite_tests::resp::{request, words};
 
-use crate::datastore::OWN_DATABASE;
+use crate::datastore::{OWN_DATABASE, Policy};
 use crate::histories::{QUORUM, cluster, isolate, status};
 use crate::shards::{ask, keys};
 use crate::world::World;
@@ -66,4 +68,33 @@ fn own_writes_beside_a_void_decision_are_set_aside_after_the_loss_of_their_log()
     assert!(has_diverged(&world) && world.may_have_wrong_keys(leader));
     assert!(!world.may_have_wrong_keys((leader + 1) % 3));
     assert_eq!(crate::histories::values(&mut world, "own")[leader], "2");
+}
+
+/// A plain cluster changes to the log, and the only replica of one key is killed before a comparison has spread that key.
+fn keys_after_change(policy: Policy) -> Vec<String> {
+    let mut world = cluster(&[3], true);
+    (0..3).for_each(|at| world.kill(at, true));
+    for at in 0..3 {
+        world.empty_datastore(at);
+        let [field, marker] = first_marker(&world.topology(at).owned_tokens(true)[&PeerId::SELF], 1);
+        let [markers, _] = Settings::default().own_keys();
+        let (millis, node) = (world.wall_millis(at), &mut world.nodes[at]);
+        let note = request([&b"HSET"[..], markers.as_bytes(), &field, &marker]);
+        node.datastore.serve(&mut OWN_DATABASE.into(), &note, millis);
+        node.datastore.serve(&mut 0, &words(["MSET all 1 gone 1", "MSET all 1 gone 1 stray 1"][at / 2]), millis);
+        node.policy = policy;
+        world.start(at);
+    }
+    world.run(4000);
+    assert_eq!(ask(&mut world, 0, 0, "INCR all"), ":2\r\n");
+    world.kill(2, true);
+    assert_eq!(ask(&mut world, 0, 0, "DEL gone"), ":1\r\n");
+    world.start(2);
+    keys(&mut world)
+}
+
+#[test]
+fn a_rebuild_after_the_change_to_the_log_keeps_a_key_that_no_other_replica_has() {
+    assert_eq!(keys_after_change(Policy::NoEviction), ["all", "stray"]);
+    assert_eq!(keys_after_change(Policy::AllKeys), ["all"]);
 }

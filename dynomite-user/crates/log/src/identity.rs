@@ -32,6 +32,8 @@ pub use stream::OwnStream;
 enum Start {
     /// The datastore had keys before the log knew it. The rebuild of a founder keeps those that no other replica has.
     OwnKeys,
+    /// The datastore may have such keys, and is in a rebuild that keeps them. That ends when it loses its source.
+    PlainKeys,
     /// The log has begun at the marker of a replica that had stopped in order.
     SealedMarker,
     #[default]
@@ -81,7 +83,7 @@ impl Identity {
     }
 
     pub fn has_own_keys(&self) -> bool {
-        self.start == Start::OwnKeys
+        matches!(self.start, Start::OwnKeys | Start::PlainKeys)
     }
 
     pub fn began_at_sealed_marker(&self) -> bool {
@@ -144,9 +146,18 @@ impl Identity {
 
     /// The datastore's keys are from the log, or an operator has given them up.
     pub fn disown_keys(&mut self) {
-        if self.start == Start::OwnKeys {
+        if self.has_own_keys() {
             self.start = Start::Log;
         }
+    }
+
+    /// Says whether the next rebuild keeps the keys that its source lacks, because they may be from plain replication.
+    pub fn keep_plain_keys(&mut self, keeps: bool) {
+        self.start = match self.start {
+            Start::Log if keeps => Start::PlainKeys,
+            Start::PlainKeys if !keeps => Start::Log,
+            start => start,
+        };
     }
 
     /// The datastore has changed in a way that no replay repeats, so no earlier marker counts any more.

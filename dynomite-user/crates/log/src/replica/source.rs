@@ -62,6 +62,7 @@ impl Replica {
         let has_sources = cx.sources().next().is_some();
         let (is_late, has_marker) = (!is_founder && has_sources, self.phase.survey().marker.is_some());
         let best_since = self.phase.seeking_mut().and_then(|seeking| seeking.is_best_since.take()).unwrap_or(cx.now);
+        self.identity.keep_plain_keys(false);
         // With a marker the keys are those of a rebuild.
         if is_late && has_marker {
             self.identity.disown_keys();
@@ -125,8 +126,22 @@ impl Replica {
         };
         self.go_on_seeking(false, cx);
         if cx.members.is_owner(cx.id) {
+            self.identity.keep_plain_keys(self.may_have_plain_keys(cx));
             self.begin_rebuild(source, applied, unlogged, cx);
         }
+    }
+
+    /// Returns true if a key that the source lacks may be from before the change to the log, and may not be compared yet. It cannot
+    /// be one that was deleted, because the log has every entry that the datastore lacks. Eviction would make many such keys.
+    fn may_have_plain_keys(&self, view: &View) -> bool {
+        self.phase.claim().is_some_and(|marker| {
+            let is_sound = marker.executed.is_none_or(|last| self.fate_of(last, marker, view) == Uncommitted::InLog)
+                && !marker.author.is_some_and(|author| author.has_wrong_keys || author.is_merging);
+            marker.applied.get(GENERATION) > 0
+                && history::includes(&marker.applied, self.store.floor())
+                && is_sound
+                && !self.eviction.may_have_evicted()
+        })
     }
 
     fn set_aside(&mut self, history: Vector, view: &View) {
