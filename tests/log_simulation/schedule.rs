@@ -29,6 +29,8 @@ const RECOVERY: u64 = 10_000;
 const CONVERGENCE: u64 = 2000;
 /// The world's datastores list four keys in a step of SCAN, and a step between datacenters takes up to 110 ms.
 const RECOVERY_PER_KEY: u64 = 30;
+/// Two sides find out within this time that their logs cannot merge.
+const COMPARISON: u64 = 3000;
 /// The operator looks so often at a cluster that does not recover.
 const OPERATOR_PERIOD: u64 = 2000;
 /// The last phase lasts until the requests that have reached the broken nodes have timed out, and new ones have followed.
@@ -198,6 +200,10 @@ impl Run {
 
     /// Waits until the cluster has recovered. Returns the time before which all acknowledged writes have reached all replicas.
     fn begin_episode(&mut self) -> Result<u64, Abort> {
+        // Both sides of an overflow stay ready until they have compared their logs, which still belongs to the last episode.
+        if self.features.has(Feature::Overflow) {
+            self.run_until(COMPARISON, |run| !run.world.has_old_backlog())?;
+        }
         if !self.await_recovery(|_| true)? {
             return Err(self.stuck("the replicas do not become ready"));
         }

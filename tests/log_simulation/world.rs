@@ -390,6 +390,12 @@ impl World {
         Ok(racks.into_values().next().unwrap_or_default())
     }
 
+    /// Returns true if a replica lacks an entry that is over a second old.
+    pub fn has_old_backlog(&self) -> bool {
+        let writers = self.members().into_iter().filter_map(|at| self.nodes[at].writer.as_ref());
+        writers.flat_map(|writer| writer.status().peers).any(|peer| peer.age.as_secs() >= 1)
+    }
+
     /// Returns true if every replica is ready, has a leader and follows the ring, and if `is_equal` also has all entries and no doubt.
     pub fn is_settled(&self, is_equal: bool) -> bool {
         self.members().into_iter().map(|at| &self.nodes[at]).all(|node| {
