@@ -6,7 +6,6 @@
 use crate::cost::Cause;
 use crate::faults::Fault;
 use crate::features::Feature;
-use crate::model::{Level, Request};
 use crate::progress::Attempt;
 use crate::schedule::Run;
 use crate::verdict::{KeyCase, Kind};
@@ -17,7 +16,7 @@ pub struct Known {
     kinds: &'static [Kind],
     applies: fn(&Evidence<'_>) -> bool,
     /// The features and the faults of the seeds that show it soonest, and the seed at which the search begins.
-    /// `None`: a test in `cost::cases` or `lacking` fails when the fault is gone.
+    /// `None`: a test in `cost::cases` fails when the fault is gone.
     pub example: Option<(&'static [Feature], &'static [Fault], u64)>,
 }
 
@@ -29,13 +28,6 @@ pub struct Evidence<'a> {
 }
 
 pub const KNOWN: &[Known] = &[
-    Known {
-        name: "key is evicted between its touch and its write",
-        description: "The leader touches a key in one batch, and decides in the next one. A policy that evicts at random can act between.",
-        kinds: &[Kind::Value],
-        applies: |evidence| evidence.is_evicted_during_write(),
-        example: None,
-    },
     Known {
         name: "earlier write wins after an overflow",
         description: "Both sides of a partition write a key, one log overflows, and the writes are not merged by their stamps.",
@@ -94,15 +86,6 @@ impl Evidence<'_> {
     /// Returns true for a slow reply, and for an error with this text.
     fn is_slow_or(&self, text: &str) -> bool {
         self.attempt.is_some_and(|attempt| attempt.error.as_ref().is_none_or(|error| error.contains(text)))
-    }
-
-    /// Returns true if the replicas agree, and the key was evicted while a quorum request was in progress.
-    fn is_evicted_during_write(&self) -> bool {
-        self.key.is_some_and(|case| {
-            let spans = |at: u64, one: &Request| one.level >= Level::Quorum && (one.began..=one.ended()).contains(&at);
-            case.is_equal()
-                && case.key.eviction.is_some_and(|(_, at)| case.key.history.iter().any(|one| spans(at, one)))
-        })
     }
 
     /// Returns true if the key was in use before a fault of this kind.

@@ -1,7 +1,5 @@
 //! Replicas that lack a key which they may have evicted.
 
-use std::collections::BTreeSet;
-
 use dynomite_tests::resp::words;
 
 use crate::datastore::Policy;
@@ -112,9 +110,9 @@ fn a_key_with_a_late_extension_is_copied_from_the_replica_that_has_not_evicted_i
     assert_eq!(values(&mut world, "k")[1..], ["v", "v"]);
 }
 
-/// The example of a row of `known`, which is too rare for a search among seeds. Delete the row when this test fails.
+/// As in one Redis, an eviction in the moment before a write comes first.
 #[test]
-fn a_key_that_is_evicted_between_its_touch_and_its_write_still_starts_anew() {
+fn a_counter_starts_anew_only_if_it_is_evicted_between_its_touch_and_its_write() {
     let reply_after = |steps| {
         let mut world = evicting(&[3]);
         let leader = world.leader().unwrap();
@@ -125,6 +123,7 @@ fn a_key_that_is_evicted_between_its_touch_and_its_write_still_starts_anew() {
         world.run(500);
         replies(&mut world, 0)
     };
-    let replies: BTreeSet<String> = (0..10).map(reply_after).collect();
-    assert_eq!(replies, [":1\r\n", ":6\r\n"].map(str::to_owned).into());
+    let mut replies: Vec<String> = (0..10).map(reply_after).collect();
+    replies.dedup();
+    assert_eq!(replies, [":6\r\n", ":1\r\n", ":6\r\n"]);
 }

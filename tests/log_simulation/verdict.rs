@@ -6,7 +6,7 @@ use std::fmt;
 use crate::cost::{self, Cause};
 use crate::datastore::texts;
 use crate::known::{self, Evidence, KNOWN, Known};
-use crate::model::{self, Outcome, Request, Rules, Type, has_short_deadline};
+use crate::model::{self, Level, Outcome, Request, Rules, Type, has_short_deadline};
 use crate::progress::Attempt;
 use crate::schedule::Run;
 use crate::workload::{Key, Workload, wire};
@@ -243,7 +243,9 @@ impl KeyCase<'_> {
             history.retain(|request| !request.is_read() || request.ended() < at);
             let last = history.iter().map(Request::ended).max().unwrap_or(0).max(at);
             let is_calm = timeline.calm_since(last.saturating_add(SETTLING)).is_some_and(|since| since <= first);
-            if !is_calm || losses.is_only_rack(rack) || losses.has_any_since(at) {
+            // As in one Redis, an eviction in the moment before a write comes first.
+            let meets = |one: &Request| one.level >= Level::Quorum && (one.began..=one.ended()).contains(&at);
+            if !is_calm || history.iter().any(meets) || losses.is_only_rack(rack) || losses.has_any_since(at) {
                 (may_vanish, rules) = (true, Rules::Conflicts);
             }
         }
