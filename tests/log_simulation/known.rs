@@ -6,6 +6,7 @@
 use crate::cost::Cause;
 use crate::faults::Fault;
 use crate::features::Feature;
+use crate::model::Request;
 use crate::progress::Attempt;
 use crate::schedule::Run;
 use crate::verdict::{KeyCase, Kind};
@@ -50,10 +51,10 @@ pub const KNOWN: &[Known] = &[
         example: Some((&[Feature::Overflow, Feature::OwnKeys], &[Fault::CutDatacenter], 0)),
     },
     Known {
-        name: "flushed datastore is trusted",
-        description: "No replica notices that a datastore has lost its keys and kept its marker.",
+        name: "flushed datastore serves until it is noticed",
+        description: "A flush is noticed after a second, and never if it leaves half of the keys, takes few, or may be an eviction.",
         kinds: &[Kind::Value, Kind::Differing],
-        applies: |evidence| evidence.key_precedes(Fault::FlushKeys),
+        applies: |evidence| evidence.key_precedes(Fault::FlushKeys) && !evidence.is_at_rest_in_noticed_flushes(),
         example: Some((&[Feature::Flushes], &[Fault::FlushKeys], 0)),
     },
     cost(
@@ -92,6 +93,16 @@ impl Evidence<'_> {
     fn key_precedes(&self, fault: Fault) -> bool {
         let first = self.key.map_or(u64::MAX, |case| case.key.history[0].began);
         self.run.injected.iter().any(|one| one.fault == fault && one.at >= first)
+    }
+
+    /// Returns true if each shard has noticed each flush of its datastore, and no request has met the key since the first one.
+    fn is_at_rest_in_noticed_flushes(&self) -> bool {
+        let flushes = || self.run.injected.iter().filter(|one| one.fault == Fault::FlushKeys).map(|one| one.at);
+        let all = || self.run.world.nodes.iter().filter_map(|node| Some(node.writer.as_ref()?.status()));
+        let shards = all().map(|status| status.shards).max().unwrap_or(1);
+        let last = self.key.and_then(|case| case.key.history.iter().map(Request::ended).max()).unwrap_or(u64::MAX);
+        all().map(|status| status.counts.shortfalls).sum::<u64>() >= (flushes().count() * shards) as u64
+            && flushes().all(|at| last.saturating_add(1000) < at)
     }
 
     /// Returns true if two nodes have written the key, and the cluster had a fault meanwhile.

@@ -55,6 +55,8 @@ mod schedule;
 #[cfg(test)]
 mod shards;
 #[cfg(test)]
+mod shortfalls;
+#[cfg(test)]
 mod sources;
 #[cfg(test)]
 mod stalls;

@@ -123,7 +123,9 @@ documents! {
         /// The greatest difference to the clock of another replica. `clock_wrong`: most replicas disagree with this node.
         clock_difference_milliseconds: u64, clock_wrong: bool,
         /// The replicas whose writes cannot be merged with this node's.
-        diverged_from: String }
+        diverged_from: String,
+        /// How often the datastore has had under half of the keys of the other replicas since the node's start.
+        shortfalls: u64 }
     /// A node's hints for others, and its last anti-entropy run if there was one.
     struct Healing { hints: u64, hint_bytes: u64, hints_dropped: u64, keys_healed: u64, comparison: Option<Comparison> }
     struct Comparison { age_seconds: u64, keys_differing: u64, keys_undecided: u64 }

@@ -184,6 +184,10 @@ fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
             };
             found.problem(address, "its replicas have no leader, so quorum levels fail", action);
         }
+        if log.shortfalls > 0 {
+            let finding = "its datastore has lost most of its keys since the node's start, and was rebuilt for that";
+            found.warning(address, finding, "look for a client that flushes the datastore, and check its clock");
+        }
         if log.keys_refused > 0 {
             let finding = format!("its datastore refuses {} keys", log.keys_refused);
             found.problem(address, finding, "read the node's log, and upgrade that datastore or delete the keys");

@@ -84,6 +84,12 @@ impl Keyspace {
         strings(&self.ask(&[b"KEYS", b"*"], millis)).into_iter().map(<[u8]>::to_vec).collect()
     }
 
+    /// Returns the line of `INFO keyspace`, for the database with this number.
+    pub fn info(&mut self, number: usize, millis: u64) -> String {
+        let reply = String::from_utf8_lossy(&self.ask(&[b"INFO", b"keyspace"], millis)).into_owned();
+        reply.lines().filter_map(|line| Some(format!("db{number}:{}\r\n", line.strip_prefix("db0:")?))).collect()
+    }
+
     /// Returns `None` for a missing key, and `Some(None)` for one without a deadline.
     pub fn deadline(&mut self, key: &[u8], millis: u64) -> Option<Option<u64>> {
         let time = Value::of(&self.ask(&[b"PEXPIRETIME", key], millis)).integer()?;

@@ -99,6 +99,8 @@ pub struct Datastore {
     pub is_refusing: bool,
     /// It is at its memory limit, and can evict nothing.
     pub is_full: bool,
+    /// It counts so many further keys, which have expired.
+    pub unreclaimed: Option<u64>,
 }
 
 impl Default for Datastore {
@@ -151,6 +153,7 @@ impl Datastore {
             policy,
             is_refusing,
             is_full,
+            unreclaimed: None,
         }
     }
 
@@ -239,14 +242,8 @@ impl Datastore {
                 self.flush(None);
                 out.extend_from_slice(OK);
             }
-            (b"INFO", [section]) if is(section, "memory") => {
-                let (limit, policy) = match self.policy {
-                    Policy::NoEviction => (0, "noeviction"),
-                    #[cfg(test)]
-                    Policy::Volatile => (1 << 30, "volatile-lru"),
-                    Policy::AllKeys => (1 << 30, "allkeys-lru"),
-                };
-                let info = format!("# Memory\r\nused_memory:0\r\nmaxmemory:{limit}\r\nmaxmemory_policy:{policy}\r\n");
+            (b"INFO", sections) => {
+                let info: String = sections.iter().map(|section| self.info(section)).collect();
                 encode::bulk(info.as_bytes(), out);
             }
             (b"COMMAND", [what, command @ ..]) if is(what, "getkeys") || is(what, "getkeysandflags") => {
@@ -266,6 +263,24 @@ impl Datastore {
             (name, _) => self.work.dumped += self.keyspace(*selected).run(name, words, millis, out)?,
         }
         Ok(())
+    }
+
+    fn info(&mut self, section: &[u8]) -> String {
+        if is(section, "keyspace") {
+            let (millis, mut info) = (self.millis, "# Keyspace\r\n".to_owned());
+            for database in 0..self.databases.len() {
+                info += &self.keyspace(database).info(database, millis);
+            }
+            return info
+                + &self.unreclaimed.map_or(String::new(), |count| format!("db0:keys={count},expires={count}\r\n"));
+        }
+        let (limit, policy) = match self.policy {
+            Policy::NoEviction => (0, "noeviction"),
+            #[cfg(test)]
+            Policy::Volatile => (1 << 30, "volatile-lru"),
+            Policy::AllKeys => (1 << 30, "allkeys-lru"),
+        };
+        format!("# Memory\r\nused_memory:0\r\nmaxmemory:{limit}\r\nmaxmemory_policy:{policy}\r\n")
     }
 
     fn keyspace(&mut self, database: usize) -> &mut Keyspace {

@@ -13,7 +13,7 @@
 //! | `replica`, `batch`, `scan`, `marker`, `recorder` | the transactions on this node's datastore |
 //! | `merge`, `dirty` | concurrent writes, and keys that need a copy |
 //! | `clocks`, `stamps` | the time that orders concurrent writes |
-//! | `history`, `identity`, `phase` | whose data count, and what a datastore is good for |
+//! | `history`, `identity`, `phase`, `key_counts` | whose data count, and what a datastore is good for |
 //! | `election` | the leader of a datacenter, and its decisions |
 //! | `shard`, `members`, `view`, `context`, `writer` | the replicas of one shard, and all shards of a node |
 //! | `message`, `peers`, `record`, `version` | the wire and the disk |
@@ -30,6 +30,7 @@ mod entry;
 mod executed;
 mod history;
 mod identity;
+mod key_counts;
 mod marker;
 mod members;
 mod merge;

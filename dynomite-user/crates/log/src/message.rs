@@ -10,6 +10,7 @@ use crate::call::{Call, Outcome};
 use crate::clocks::Reading;
 use crate::entry::{Base, Entry, Term};
 use crate::history::Span;
+use crate::key_counts::{Class, KeyCounts};
 use crate::position::{NodeId, Origin, Vector};
 use crate::version::{Announcement, Version};
 
@@ -129,6 +130,12 @@ pub(crate) enum Message {
         origin: Origin,
         entries: Vector,
     },
+    WantSample {
+        id: u64,
+        class: Class,
+        cursor: Bytes,
+    },
+    Sample(Box<Sample>),
 }
 
 impl Message {
@@ -137,6 +144,7 @@ impl Message {
         match self {
             Message::FullReport(..) | Message::VoteAfter { .. } => Version::HISTORIES,
             Message::Call { route: Route::HomeAfter(_), .. } => Version::HISTORIES,
+            Message::WantSample { .. } | Message::Sample(_) => Version::HISTORIES,
             _ => Version::OLDEST,
         }
     }
@@ -250,6 +258,7 @@ pub(crate) struct History {
     pub set_aside: Option<Vector>,
     /// The shard sets it for each receiver. `None`: the report has the form of the oldest version.
     pub clock: Option<Reading>,
+    pub keys: KeyCounts,
 }
 
 /// The content of a replica's datastore.
@@ -347,6 +356,17 @@ pub(crate) struct Image {
     pub trouble: Option<Trouble>,
     /// The key may have expired at the sender before an extension to this deadline. 0 stands for no such extension.
     pub extended_to: u64,
+}
+
+/// Keys that a datastore has, each with its deadline.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Sample {
+    pub id: u64,
+    pub keys: Vec<(Bytes, Option<u64>)>,
+    pub cursor: Bytes,
+    /// The entries that the datastore had applied. No later entry of its log names one of the keys.
+    pub taken: Vector,
+    pub counts: KeyCounts,
 }
 
 pub(crate) const LENGTH_BYTES: usize = 4;

@@ -78,6 +78,8 @@ pub struct Survey {
     pub is_newcomer: bool,
     /// The entries that the keys may contain although the marker is gone.
     pub unmarked: Vector,
+    /// The datastore has lost keys, and those that it still has are right. `keys` is 0, so that a rebuild deletes none of them.
+    pub is_short: bool,
     pub since: Moment,
 }
 
@@ -204,8 +206,8 @@ impl Phase {
 
     /// The source is lost. `marker` replaces the surveyed one if the datastore still has writes of its own to merge.
     pub fn restart_rebuild(&mut self, marker: Option<Marker>) {
-        // The datastore may have got keys meanwhile.
-        self.survey.keys += u64::from(self.is_rebuilding());
+        // The datastore may have got keys meanwhile, or may have missed deletions.
+        self.survey.keys += u64::from(self.is_rebuilding() || self.survey.is_short);
         if let Some(marker) = marker.filter(|marker| marker.author.is_some_and(|author| author.is_merging)) {
             self.survey.marker = Some(marker);
         }
@@ -217,6 +219,12 @@ impl Phase {
     /// If no replica is complete, any datastore with a position is preferred to this one. Its log has all its writes.
     pub fn rank_last(&mut self) {
         self.survey.marker.iter_mut().for_each(|marker| marker.is_whole = false);
+    }
+
+    /// The datastore has stopped being whole because it lacks most keys.
+    pub fn on_shortfall(&mut self) {
+        self.rank_last();
+        (self.survey.keys, self.survey.is_short) = (0, true);
     }
 
     /// Returns what the other replicas are told about a datastore that has answered.
@@ -237,6 +245,9 @@ impl Phase {
     pub fn obstacle(&self) -> Option<&'static str> {
         Some(match &self.stage {
             Stage::Whole => return None,
+            Stage::Seeking(_) | Stage::Rebuilding(_) if self.survey.is_short => {
+                "the datastore has lost most of its keys, and gets them from another replica"
+            }
             Stage::Seeking(Seeking { is_ahead_since: Some(_), .. }) => {
                 "the datastore has writes that no reachable replica has, and waits for all replicas"
             }

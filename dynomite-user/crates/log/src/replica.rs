@@ -21,12 +21,14 @@
 //! | `held`, `void` | replies that wait for a majority, and decisions that never get one |
 //! | `streams`, `delivery`, `truncation` | receives entries, and drops them |
 //! | `lacking`, `eviction` | keeps decisions from keys that the datastore lacks |
+//! | `audit`, `samples` | notices a datastore that has lost most of its keys |
 //! | `source`, `rebuild`, `copying` | finds the source of all keys; gets and gives their values |
 //! | `flush`, `retirement` | deletes the keys of the shard: for a client, and when other nodes own them |
 //! | `witnesses` | makes sure that a shard is new |
 //! | `files`, `recovery`, `ending` | saves the state, finds the position of a datastore after a restart, and gives up the log |
 
 mod apply;
+mod audit;
 mod batches;
 mod copying;
 mod delivery;
@@ -47,6 +49,7 @@ mod pace;
 mod rebuild;
 mod recovery;
 mod retirement;
+mod samples;
 mod service;
 mod session;
 mod source;
@@ -70,6 +73,7 @@ use crate::message::{Fitness, Message, Report, Trouble};
 use crate::phase::{Phase, Stop};
 use crate::position::{NodeId, Origin, Vector};
 use crate::rules::invariant;
+use crate::scan::START;
 use crate::store::Store;
 use crate::view::View;
 pub use ending::{Left, Remainder};
@@ -103,6 +107,8 @@ pub struct Replica {
     listing: flush::Listing,
     copying: copying::Copying,
     eviction: eviction::Eviction,
+    audit: audit::Audit,
+    samples: samples::Samples,
     retirement: retirement::Retirement,
 }
 
@@ -165,6 +171,9 @@ impl Replica {
             Message::Entries { entries, more } => self.on_entries(from, entries, more, cx),
             _ if !cx.members.is_replica(from) => {}
             Message::Fetch { logged } => self.on_fetch(from, &logged, cx),
+            Message::Scan { ref cursor, .. } if *cursor == START => self.audit.hold_scan(from, message, cx.now),
+            Message::WantSample { id, class, cursor } => self.samples.serve(from, id, class, cursor),
+            Message::Sample(sample) => self.audit.on_sample(sample, cx.now),
             Message::Want { .. } | Message::Scan { .. } => self.copying.serve(from, message, cx.now),
             Message::Images { id, images, taken } => self.on_images(from, id, images, taken, cx),
             Message::Keys { id, keys, cursor, session } => self.on_keys(id, &keys, cursor, session, cx),
@@ -207,6 +216,7 @@ impl Replica {
         self.report_suspects(cx);
         self.accept_entries(cx);
         while self.election.accept_appends(&mut self.store, cx) && self.accept_entries(cx) {}
+        self.advance_audit(cx);
         let fitness = self.fitness(cx);
         if !cx.members.is_replica(cx.id) {
             self.election.step_down("it is no member");

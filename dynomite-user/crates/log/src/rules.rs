@@ -65,6 +65,8 @@ pub enum Rule {
     After,
     /// An update never creates a key again whose deadline has passed.
     Life,
+    /// A replica that lacks most keys of the others is rebuilt.
+    Audit,
 }
 
 #[cfg(feature = "testing")]

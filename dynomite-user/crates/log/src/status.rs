@@ -24,6 +24,8 @@ pub struct Counts {
     /// Entries that were dropped at the size limit, although a replica lacks them.
     pub entries_overflowed: u64,
     pub rebuilds: u64,
+    /// How often a datastore had under half of the keys of the other replicas.
+    pub shortfalls: u64,
     /// Keys that were deleted because other nodes own them now.
     pub keys_deleted: u64,
 }
@@ -43,6 +45,7 @@ impl Counts {
         self.calls_failed += other.calls_failed;
         self.entries_overflowed += other.entries_overflowed;
         self.rebuilds += other.rebuilds;
+        self.shortfalls += other.shortfalls;
         self.keys_deleted += other.keys_deleted;
     }
 }

@@ -131,6 +131,7 @@ impl Sections for ShownLog {
             ("calls_failed", "runs of requests that got an error of the log", counts.calls_failed),
             ("entries_overflowed", "entries that were dropped before all replicas had them", counts.entries_overflowed),
             ("rebuilds", "rebuilds of the datastore that have begun", counts.rebuilds),
+            ("shortfalls", "times that the datastore had under half of the other replicas' keys", counts.shortfalls),
             ("keys_deleted", "keys that were deleted because other nodes own them", counts.keys_deleted),
         ] {
             section.counter(name, help, count);

@@ -70,6 +70,7 @@ impl Replica {
             flight.push_insertions();
             flight.batch.end_effects();
         }
+        self.plan_inquiry(&mut flight, cx);
         self.plan_readings(&mut flight, cx);
         self.plan_search(&mut flight, jobs, cx);
         let is_due = self.pace.idle_for(cx.now) >= IDLE_PERIOD;
@@ -79,7 +80,7 @@ impl Replica {
         let may_write = self.phase.is_whole() && !self.session.is_refused() && !self.listing.is_needed();
         // An image would spread the absence of a key that a wrong clock has expired.
         let may_write = may_write && !cx.defers_to_clock();
-        if may_write && !self.plan_images(&mut flight, cx) && !has_bare_libraries {
+        if may_write && !self.audit.is_blocking() && !self.plan_images(&mut flight, cx) && !has_bare_libraries {
             self.plan_jobs(&mut flight, jobs, cx);
         }
         self.plan_listing(&mut flight, cx);
@@ -194,6 +195,7 @@ impl Replica {
         if flight.has_copies {
             self.identity.invalidate_markers();
         }
+        self.complete_inquiry(&mut flight, &mut replies, cx);
         for reading in std::mem::take(&mut flight.readings) {
             self.complete_reading(reading, &flight, &mut replies, cx);
         }

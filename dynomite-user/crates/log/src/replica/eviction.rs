@@ -53,6 +53,10 @@ pub enum Search {
 }
 
 impl Eviction {
+    pub fn evicts(&self) -> bool {
+        self.evicts
+    }
+
     pub fn may_have_evicted(&self) -> bool {
         self.may_have_evicted
     }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use dynomite_base::Moment;
 use dynomite_protocol::Database;
 
+use super::audit::Inquiry;
 use super::copying::Reading;
 use super::execute::Running;
 use super::insertions::Insertions;
@@ -21,6 +22,7 @@ pub struct Flight {
     pub batch: Batch,
     pub steps: Vec<Step>,
     pub insertions: Insertions,
+    pub inquiry: Inquiry,
     pub readings: Vec<Reading>,
     /// The keys of which this replica logs an image.
     pub imaged: Vec<Bytes>,

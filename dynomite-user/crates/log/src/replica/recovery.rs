@@ -85,6 +85,8 @@ impl Replica {
             listing: Default::default(),
             copying: Default::default(),
             eviction: Default::default(),
+            audit: Default::default(),
+            samples: Default::default(),
             retirement: Default::default(),
         };
         replica.markers.set_tokens(&cx.tokens);
@@ -136,7 +138,7 @@ impl Replica {
             &[b"HGET", positions.as_bytes(), written],
             &[b"LRANGE", recorded.as_bytes(), b"1", b"-1"],
             &[b"PEXPIRETIME", positions.as_bytes()],
-            &[b"INFO", b"memory"],
+            &[b"INFO", b"memory", b"keyspace"],
         ];
         questions.iter().for_each(|words| encode::command(words, &mut cx.out.to_datastore));
         // The first database stays selected.
@@ -161,12 +163,13 @@ impl Replica {
             cx.out.closes_datastore = true;
             return inbox.len();
         }
-        let Some(&[_, _, _, position, written, recorded, _, memory, ref sizes @ ..]) = replies.get(..count) else {
+        let Some(&[_, _, _, position, written, recorded, _, info, ref sizes @ ..]) = replies.get(..count) else {
             return 0;
         };
         let is_first_answer = !self.session.has_answered();
         self.markers.on_read(Value::of(position).text());
-        self.eviction.read_policy(memory);
+        self.eviction.read_policy(info);
+        self.audit.on_greeting(info, cx);
         self.session.on_greeted(cx.random.u64(1..));
         self.libraries.invalidate();
         self.listing.take();
@@ -197,7 +200,15 @@ impl Replica {
         self.identity.on_survey(marker.as_ref(), keys > 0 && !is_newcomer);
         // A replay onto keys that have only lost their marker would repeat writes.
         let unmarked = if marker.is_none() && keys > 0 { self.streams.known().clone() } else { Vector::default() };
-        self.phase.set_survey(Survey { marker, last_keys, keys, is_newcomer, unmarked, since: cx.now });
+        self.phase.set_survey(Survey {
+            marker,
+            last_keys,
+            keys,
+            is_newcomer,
+            unmarked,
+            is_short: false,
+            since: cx.now,
+        });
         self.streams.begin_catch_up(cx.now);
         replies.iter().map(|reply| reply.len()).sum()
     }

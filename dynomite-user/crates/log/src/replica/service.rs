@@ -21,6 +21,8 @@ impl Replica {
             Some((why, Fitness::Unable))
         } else if view.defers_to_clock() {
             Some(("this host's clock differs from those of the other replicas", Fitness::Unable))
+        } else if self.audit.is_blocking() {
+            Some(("the datastore has few keys, and is being compared with another replica", Fitness::Unable))
         } else if self.dirty.has_tainted() {
             Some(("keys are being copied from another replica", Fitness::Behind))
         } else {
@@ -73,6 +75,7 @@ impl Replica {
                 parent: self.identity.parent().clone(),
                 set_aside,
                 clock: None,
+                keys: self.audit.counts(),
             },
         }
     }

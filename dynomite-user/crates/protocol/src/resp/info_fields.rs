@@ -19,6 +19,14 @@ pub fn keyspace(info: &str) -> impl Iterator<Item = (u32, u64)> {
     })
 }
 
+/// The same, and how many of the keys have a deadline.
+pub fn keyspace_with_deadlines(info: &str) -> impl Iterator<Item = (u32, u64, u64)> {
+    info.lines().filter_map(|line| {
+        let ((number, keys), (_, rest)) = (keyspace(line).next()?, line.split_once(",expires=")?);
+        Some((number, keys, rest.split(',').next()?.parse().ok()?))
+    })
+}
+
 /// Returns how many keys a datastore has in all databases.
 pub fn keys_in(info: &str) -> u64 {
     keyspace(info).map(|(_, keys)| keys).sum()

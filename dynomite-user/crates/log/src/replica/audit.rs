@@ -1,0 +1,275 @@
+//! Notices a datastore that has kept its marker and lost most of its keys, or most of those with a deadline.
+//!
+//! 1. The replica counts its keys each second, and reports the counts. `key_counts` says when they are suspicious.
+//! 2. It then asks each witness for a sample of the shard's keys (`samples`), and looks for them when it has the same entries.
+//! 3. If it lacks over half of each sample, it is rebuilt. That rebuild keeps the keys that only this datastore has.
+//!
+//! The replica serves meanwhile, unless its datastore may just have restarted. It begins to be a source only after a new count.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dynomite_base::Moment;
+
+use super::Replica;
+use super::flight::Flight;
+use super::samples::{Lookup, push_deadlines};
+use crate::batch::Frames;
+use crate::context::Context;
+use crate::dirty::ANSWER_TIMEOUT;
+use crate::effect::{ABSENT, integer};
+use crate::key_counts::{Class, KeyCounts, MISSING_MIN, OwnCount};
+use crate::message::{Fitness, Message, Sample};
+use crate::peers::REPORT_PERIOD;
+use crate::position::NodeId;
+use crate::rules::Rule;
+use crate::scan::START;
+use crate::version::Version;
+use crate::view::View;
+
+const COUNT_PERIOD: Duration = Duration::from_secs(1);
+/// A connection is new until the other replicas have had the time to report new counts.
+const NEW_FOR: Duration = Duration::from_secs(3);
+/// Counts can differ for good, as with hash tags. After a sample without a loss they are ignored for so long, unless they fall.
+const PAUSE: Duration = Duration::from_secs(30);
+/// The search for a few keys with deadlines scans all keys, so a pause is at least so many times as long as the check before it.
+const PAUSE_FACTOR: u32 = 20;
+/// A witness has shown enough with so many keys.
+const KEYS_ENOUGH: u64 = 64;
+/// A key counts only if it lives so much longer, since the datastore's clock may differ from the node's.
+const LIFE_MILLIS_MIN: u64 = 2000;
+
+#[derive(Clone, Default)]
+pub struct Audit {
+    /// `None`: the datastore does not tell them.
+    counts: Option<KeyCounts>,
+    counts_at: Moment,
+    /// The counts are from before the end of a rebuild.
+    is_stale: bool,
+    new_until: Moment,
+    classes: [ClassState; 2],
+    check: Option<Check>,
+    /// The first `Scan` of each rebuild, which waits for the next count and its check.
+    scans: Vec<(NodeId, Message)>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct ClassState {
+    /// `OwnCount::before`.
+    before: u64,
+    /// The earliest time of the next check if the count has fallen, and otherwise.
+    checks_at: [Moment; 2],
+}
+
+#[derive(Clone)]
+struct Check {
+    class: Class,
+    own: OwnCount,
+    since: Moment,
+    witnesses: Vec<NodeId>,
+    /// The position of the witness of which the fields below speak.
+    at: usize,
+    cursor: Bytes,
+    found: u64,
+    missing: u64,
+    step: Step,
+}
+
+#[derive(Clone)]
+enum Step {
+    Due,
+    Asked(u64, Moment),
+    /// The sample waits until the datastore has its entries.
+    Answered(Box<Sample>, Moment),
+    /// Each witness has shown a loss.
+    Proven,
+}
+
+/// The commands of a batch that serve this file and `samples`, in this order.
+#[derive(Clone, Default)]
+pub struct Inquiry {
+    has_info: bool,
+    sample: Option<Box<Sample>>,
+    lookups: Vec<Lookup>,
+}
+
+impl Audit {
+    pub fn counts(&self) -> KeyCounts {
+        self.counts.unwrap_or_default()
+    }
+
+    /// Returns true while the datastore must not serve.
+    pub fn is_blocking(&self) -> bool {
+        self.check.as_ref().is_some_and(|check| check.own.is_new)
+    }
+
+    /// A new connection has got this reply to INFO.
+    pub fn on_greeting(&mut self, info: &[u8], view: &View) {
+        (self.new_until, self.check) = (view.now + NEW_FOR, None);
+        self.classes.iter_mut().for_each(|class| class.checks_at = Default::default());
+        (self.counts, self.counts_at) = (KeyCounts::read(info, view), view.now + COUNT_PERIOD);
+    }
+
+    pub fn hold_scan(&mut self, from: NodeId, scan: Message, now: Moment) {
+        self.scans.retain(|(asker, _)| *asker != from);
+        self.scans.push((from, scan));
+        self.counts_at = now;
+    }
+
+    pub fn on_sample(&mut self, sample: Box<Sample>, now: Moment) {
+        let Some(check) = &mut self.check else { return };
+        if !matches!(check.step, Step::Asked(id, _) if id == sample.id) {
+            return;
+        }
+        // The count in the report may have been from before a deletion that the log has.
+        let current = [(check.witnesses[check.at], sample.counts.of(check.class))];
+        let is_only_witness = check.witnesses.len() == 1;
+        if !check.own.is_under_half_of(current[0].1) || is_only_witness && check.own.witnesses(&current).is_empty() {
+            self.classes[check.class as usize].checks_at = [now + REPORT_PERIOD; 2];
+            self.check = None;
+        } else {
+            check.step = Step::Answered(sample, now);
+        }
+    }
+
+    /// Ends the check without a loss.
+    fn pass(&mut self, now: Moment) {
+        if let Some(Check { class, own, since, .. }) = self.check.take() {
+            let pause = now.since(since) * PAUSE_FACTOR;
+            self.classes[class as usize] =
+                ClassState { before: own.now, checks_at: [now + pause, now + pause.max(PAUSE)] };
+        }
+    }
+
+    fn begin_check_if_due(&mut self, counts: KeyCounts, view: &View) {
+        for class in [Class::All, Class::WithDeadline] {
+            let state = &mut self.classes[class as usize];
+            state.before = state.before.max(counts.of(class));
+            let own = OwnCount { now: counts.of(class), before: state.before, is_new: view.now < self.new_until };
+            let others = view.sources().map(|(member, report)| (member.id, report.history.keys.of(class)));
+            let mut reports = view.others().filter_map(|member| view.peers.last_report(member.id));
+            if !reports.any(|report| own.is_under_half_of(report.history.keys.of(class))) {
+                state.before = own.now;
+            } else if state.checks_at[usize::from(!own.has_fallen())] <= view.now && self.check.is_none() {
+                let can_answer = |(id, _): &(NodeId, u64)| view.peers.fitness(*id, view.now) != Fitness::Unable;
+                let witnesses = own.witnesses(&others.filter(can_answer).collect::<Vec<_>>());
+                let (since, cursor, step) = (view.now, START, Step::Due);
+                self.check = Some(Check { class, own, since, witnesses, at: 0, cursor, found: 0, missing: 0, step })
+                    .filter(|check| !check.witnesses.is_empty());
+            }
+        }
+    }
+
+    /// Adds the keys of one step, and goes on behind it.
+    fn tally(&mut self, found: u64, missing: u64, cursor: Bytes, now: Moment) {
+        let Some(check) = &mut self.check else { return };
+        (check.found, check.missing, check.step) = (check.found + found, check.missing + missing, Step::Due);
+        if cursor != START && check.found + check.missing < KEYS_ENOUGH {
+            check.cursor = cursor;
+        } else if check.missing < MISSING_MIN || check.missing <= check.found {
+            self.pass(now);
+        } else if check.at + 1 < check.witnesses.len() {
+            (check.at, check.cursor, check.found, check.missing) = (check.at + 1, START, 0, 0);
+        } else {
+            check.step = Step::Proven;
+        }
+    }
+}
+
+impl Replica {
+    /// Returns the counts if a lack of keys would be a fault.
+    fn audited_counts(&self, view: &View) -> Option<KeyCounts> {
+        let is_complete = self.phase.is_whole() && view.members.is_owner(view.id) && !self.eviction.evicts();
+        self.audit.counts.filter(|_| is_complete && view.version >= Version::HISTORIES && Rule::Audit.holds())
+    }
+
+    pub(super) fn advance_audit(&mut self, cx: &mut Context) {
+        let Some(counts) = self.audited_counts(cx).filter(|_| self.session.is_established()) else {
+            self.audit.check = None;
+            self.audit.is_stale |= !self.phase.is_whole();
+            return self.release_scans(cx);
+        };
+        if self.session.flight().is_some_and(|flight| flight.inquiry.has_info) || self.audit.is_stale {
+            return;
+        }
+        let is_lost = |check: &mut Check| match check.step {
+            Step::Asked(_, at) => {
+                let witness = check.witnesses[check.at];
+                cx.now.since(at) >= ANSWER_TIMEOUT || cx.peers.fitness(witness, cx.now) == Fitness::Unable
+            }
+            Step::Answered(_, at) => cx.now.since(at) >= ANSWER_TIMEOUT,
+            Step::Due | Step::Proven => false,
+        };
+        self.audit.check.take_if(is_lost);
+        if self.audit.check.is_none() {
+            self.audit.begin_check_if_due(counts, cx);
+        }
+        match &mut self.audit.check {
+            Some(Check { step: step @ Step::Due, witnesses, at, class, cursor, .. }) => {
+                let id = cx.random.u64(..);
+                *step = Step::Asked(id, cx.now);
+                cx.send(witnesses[*at], Message::WantSample { id, class: *class, cursor: cursor.clone() });
+            }
+            Some(Check { step: Step::Proven, class, .. }) if self.session.is_idle() => {
+                let why = match class {
+                    Class::All => "its datastore has under half of the keys that the other replicas have",
+                    Class::WithDeadline => "its datastore has under half of the keys with deadlines: check its clock",
+                };
+                self.lose_wholeness(why, cx);
+                self.phase.on_shortfall();
+                (self.audit.check, self.audit.scans) = Default::default();
+                cx.counts.shortfalls += 1;
+            }
+            None if cx.now < self.audit.counts_at => self.release_scans(cx),
+            _ => {}
+        }
+    }
+
+    fn release_scans(&mut self, view: &View) {
+        self.audit.scans.drain(..).for_each(|(from, scan)| self.copying.serve(from, scan, view.now));
+    }
+
+    /// Adds the reads that follow the entries of a batch.
+    pub(super) fn plan_inquiry(&mut self, flight: &mut Flight, view: &View) {
+        let is_due = self.audit.counts_at <= view.now || self.audit.is_stale && self.phase.is_whole();
+        if self.audit.counts.is_some() && (is_due || self.samples.needs_counts()) {
+            (flight.inquiry.has_info, self.audit.counts_at) = (true, view.now + COUNT_PERIOD);
+            flight.batch.push_words(&[b"INFO", b"keyspace"]);
+        }
+        if let Some(Check { step: Step::Answered(sample, _), .. }) = &self.audit.check
+            && flight.applied.includes(&sample.taken)
+        {
+            push_deadlines(sample.keys.iter().map(|(key, _)| key), &mut flight.batch, view);
+            flight.inquiry.sample = Some(sample.clone());
+        }
+        flight.inquiry.lookups = self.plan_lookups(flight, view);
+    }
+
+    pub(super) fn complete_inquiry(&mut self, flight: &mut Flight, replies: &mut Frames<'_>, cx: &mut Context) {
+        let Inquiry { has_info, sample, lookups } = std::mem::take(&mut flight.inquiry);
+        if has_info {
+            (self.audit.counts, self.audit.is_stale) = (KeyCounts::read(replies.take_one(), cx), false);
+        }
+        if let Some(sample) = sample {
+            let own: Vec<Option<i64>> = sample.keys.iter().map(|_| integer(replies.take_one())).collect();
+            self.compare_with(*sample, &own, cx);
+        }
+        lookups.into_iter().for_each(|lookup| self.complete_lookup(lookup, flight, replies, cx));
+    }
+
+    /// `own` has the datastore's deadline for each key of the sample.
+    fn compare_with(&mut self, Sample { id, keys, cursor, taken, .. }: Sample, own: &[Option<i64>], view: &View) {
+        if !matches!(&self.audit.check, Some(Check { step: Step::Answered(one, _), .. }) if one.id == id) {
+            return;
+        }
+        let Some(changed) = self.keys_changed_since(&taken) else { return self.audit.check = None };
+        let counts = |key: &Bytes, deadline: Option<u64>| {
+            deadline.is_none_or(|deadline| deadline > view.wall_micros / 1000 + LIFE_MILLIS_MIN)
+                && self.is_comparable(key, &changed, view)
+        };
+        let own =
+            keys.iter().zip(own).filter(|((key, deadline), _)| counts(key, *deadline)).filter_map(|(_, own)| *own);
+        let (missing, found): (Vec<i64>, Vec<i64>) = own.partition(|deadline| *deadline == ABSENT);
+        self.audit.tally(found.len() as u64, missing.len() as u64, cursor, view.now);
+    }
+}

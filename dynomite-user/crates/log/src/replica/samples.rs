@@ -1,0 +1,119 @@
+//! Gives another replica a sample of the shard's keys, for its `audit`. One batch lists keys, and the next one reads their deadlines.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+
+use super::Replica;
+use super::flight::Flight;
+use crate::batch::{Batch, Frames};
+use crate::context::Context;
+use crate::effect::{Kind, integer};
+use crate::key_counts::Class;
+use crate::message::{Message, Sample};
+use crate::position::{NodeId, Vector};
+use crate::scan::Scan;
+use crate::view::View;
+
+/// The number of keys that one step asks for in each database, and that its answer has at most.
+const STEP: &[u8] = b"500";
+const KEYS_MAX: usize = 128;
+
+/// The questions that wait for a batch, at most one of each replica.
+#[derive(Clone, Default)]
+pub struct Samples(Vec<Lookup>);
+
+#[derive(Clone)]
+pub struct Lookup {
+    to: NodeId,
+    id: u64,
+    class: Class,
+    cursor: Bytes,
+    step: Step,
+}
+
+#[derive(Clone)]
+enum Step {
+    Due,
+    Scanning(Scan),
+    Listed(Vec<Bytes>),
+}
+
+impl Samples {
+    pub fn serve(&mut self, to: NodeId, id: u64, class: Class, cursor: Bytes) {
+        self.0.retain(|lookup| lookup.to != to);
+        self.0.push(Lookup { to, id, class, cursor, step: Step::Due });
+    }
+
+    /// Returns true if the next batch makes an answer, which has the counts of that moment.
+    pub fn needs_counts(&self) -> bool {
+        self.0.iter().any(|lookup| matches!(lookup.step, Step::Listed(_)))
+    }
+}
+
+/// Adds one command for each key, which reads its deadline.
+pub fn push_deadlines<'a>(keys: impl Iterator<Item = &'a Bytes>, batch: &mut Batch, view: &View) {
+    for key in keys {
+        // The datastore may lack a database that this node does not serve.
+        let key = if view.holds(key) { batch.select_for(key) } else { key };
+        batch.push_words(&[b"PEXPIRETIME", key]);
+    }
+}
+
+impl Replica {
+    pub(super) fn plan_lookups(&mut self, flight: &mut Flight, view: &View) -> Vec<Lookup> {
+        let mut lookups = std::mem::take(&mut self.samples.0);
+        lookups.retain(|_| self.phase.is_whole());
+        for Lookup { cursor, step, .. } in &mut lookups {
+            match step {
+                Step::Listed(keys) => push_deadlines(keys.iter(), &mut flight.batch, view),
+                _ => *step = Step::Scanning(Scan::push(cursor, STEP, view.settings.databases, &mut flight.batch)),
+            }
+        }
+        lookups
+    }
+
+    pub(super) fn complete_lookup(
+        &mut self,
+        lookup: Lookup,
+        flight: &Flight,
+        replies: &mut Frames<'_>,
+        cx: &mut Context,
+    ) {
+        let Lookup { to, id, class, cursor, step } = lookup;
+        match step {
+            Step::Due => {}
+            Step::Scanning(scan) => {
+                let Some((cursor, mut keys)) = scan.read(replies) else { return };
+                keys.retain(|key| cx.is_in_range(key));
+                keys.truncate(if class == Class::All { KEYS_MAX } else { usize::MAX });
+                self.samples.0.push(Lookup { to, id, class, cursor, step: Step::Listed(keys) });
+            }
+            Step::Listed(keys) => {
+                let deadlines: Vec<Option<i64>> = keys.iter().map(|_| integer(replies.take_one())).collect();
+                let changed = self.keys_changed_since(&flight.applied);
+                let lowest = if class == Class::All { -1 } else { 0 };
+                let sampled = |(key, deadline): (Bytes, Option<i64>)| {
+                    let deadline = deadline.filter(|deadline| *deadline >= lowest)?;
+                    self.is_comparable(&key, changed.as_ref()?, cx).then(|| (key, u64::try_from(deadline).ok()))
+                };
+                let keys = keys.into_iter().zip(deadlines).filter_map(sampled).take(KEYS_MAX).collect();
+                let sample = Sample { id, keys, cursor, taken: flight.applied.clone(), counts: self.audit.counts() };
+                cx.send(to, Message::Sample(Box::new(sample)));
+            }
+        }
+    }
+
+    /// Returns the keys of the entries and the open decisions behind a position. `None`: any key may have changed.
+    pub(super) fn keys_changed_since(&self, position: &Vector) -> Option<HashSet<Bytes>> {
+        let effects = self.store.beyond(position).chain(self.election.proposed()).flat_map(|entry| entry.effects());
+        let writes = effects.filter(|effect| effect.head.kind != Kind::Message);
+        let keys: Option<_> = writes.map(|effect| effect.has_key().then_some(effect.key)).collect();
+        keys.filter(|_| position.includes(self.store.floor()))
+    }
+
+    /// Returns true if all replicas must agree on whether the key exists.
+    pub(super) fn is_comparable(&self, key: &[u8], changed: &HashSet<Bytes>, view: &View) -> bool {
+        view.holds(key) && view.is_in_range(key) && !changed.contains(key) && self.dirty.get(key).is_none()
+    }
+}

@@ -1,0 +1,148 @@
+//! Datastores that keep their marker and lose most of their keys, and counts that differ without such a loss.
+
+use dynomite_log::rules::Rule;
+
+use crate::histories::{cluster, status, with_and_without};
+use crate::shards::{HALF, ask, keys, start};
+use crate::world::World;
+
+/// Writes keys, each with these options of SET.
+fn write(world: &mut World, prefix: &str, count: usize, options: &str) {
+    let lines: Vec<String> = (0..count).map(|key| format!("SET {prefix}{key} 1{options}")).collect();
+    assert_eq!(ask(world, 0, 0, &lines.join(";")), "+OK\r\n".repeat(count));
+}
+
+fn write_directly(world: &mut World, at: usize, prefix: &str, count: usize) {
+    let millis = world.wall_millis(at);
+    for key in 0..count {
+        world.nodes[at].datastore.ask(&[b"SET", format!("{prefix}{key}").as_bytes(), b"1"], millis);
+    }
+}
+
+fn counts(world: &mut World) -> Vec<usize> {
+    let millis = world.wall_millis(0);
+    world.members().into_iter().map(|at| world.nodes[at].datastore.keys(millis).len()).collect()
+}
+
+fn shortfalls(world: &World) -> Vec<u64> {
+    world.members().into_iter().map(|at| status(world, at).counts.shortfalls).collect()
+}
+
+#[test]
+fn a_flushed_datastore_gets_its_keys_back() {
+    for (racks, flushed) in [(&[3][..], &[0][..]), (&[3], &[2]), (&[3], &[0, 1]), (&[2], &[1]), (&[1, 1, 1], &[1])] {
+        let [right, wrong] = with_and_without(Rule::Audit, || {
+            let mut world = cluster(racks, false);
+            write(&mut world, "k", 40, "");
+            world.run(1500);
+            flushed.iter().for_each(|at| world.flush_datastore(*at, Some(0)));
+            world.run(4000);
+            counts(&mut world)
+        });
+        assert!(right.iter().all(|count| *count == 40) && wrong.contains(&0), "{racks:?}: {right:?} {wrong:?}");
+    }
+}
+
+#[test]
+fn a_flushed_datastore_is_no_source_even_in_the_first_moment() {
+    for flushed in 0..3 {
+        let mut world = cluster(&[3], false);
+        write(&mut world, "k", 40, "");
+        world.run(1500);
+        world.flush_datastore(flushed, Some(0));
+        for at in (0..3).filter(|at| *at != flushed) {
+            world.empty_datastore(at);
+            world.run(100);
+            while status(&world, at).obstacle.is_some() {
+                assert!(world.now < 20_000);
+                world.step();
+            }
+        }
+        assert_eq!(keys(&mut world).len(), 40, "node {flushed}");
+    }
+}
+
+#[test]
+fn a_datastore_that_has_started_with_a_wrong_clock_is_not_ready_without_its_locks() {
+    let case = || {
+        let mut world = cluster(&[3], false);
+        write(&mut world, "kept", 1500, "");
+        write(&mut world, "lock", 20, " EX 3600");
+        world.run(1500);
+        let at = world.leader().unwrap();
+        world.restart_datastore(at);
+        let millis = world.wall_millis(at);
+        [millis + 7_200_000, millis].into_iter().for_each(|millis| world.nodes[at].datastore.set_clock(millis));
+        let is_ready = (0..20_000).any(|_| {
+            world.step();
+            status(&world, at).obstacle.is_none()
+        });
+        (is_ready, counts(&mut world)[at])
+    };
+    assert_eq!(with_and_without(Rule::Audit, case), [(true, 1520), (true, 1500)]);
+}
+
+#[test]
+fn each_shard_of_a_flushed_datastore_gets_its_keys_back() {
+    let mut world = start(&[&[0], &[0, HALF], &[HALF / 2, HALF, HALF + HALF / 2]]);
+    write(&mut world, "k", 200, "");
+    world.run(1500);
+    world.flush_datastore(0, Some(0));
+    assert_eq!((keys(&mut world).len(), shortfalls(&world)), (200, vec![4, 0, 0, 0, 0, 0]));
+}
+
+#[test]
+fn the_rebuild_deletes_no_key_that_only_the_flushed_datastore_has() {
+    let mut world = cluster(&[3], false);
+    write(&mut world, "k", 40, "");
+    world.flush_datastore(1, Some(0));
+    write_directly(&mut world, 1, "own", 3);
+    world.run(4000);
+    assert_eq!(counts(&mut world), [40, 43, 40]);
+}
+
+#[test]
+fn counts_that_differ_for_other_reasons_start_no_rebuild() {
+    type Event = fn(&mut World);
+    let events: [(&str, Event); 7] = [
+        ("flush", |world| assert_eq!(ask(world, 0, 0, "FLUSHALL"), "+OK\r\n")),
+        ("expiry", |world| write(world, "k", 40, " PX 1700")),
+        ("unreclaimed keys", |world| (1..3).for_each(|at| world.nodes[at].datastore.unreclaimed = Some(5000))),
+        ("foreign keys", |world| write_directly(world, 2, "foreign", 500)),
+        ("slow datastore", |world| {
+            world.nodes[2].datastore_paused_until = world.now + 3000;
+            write(world, "new", 200, "");
+        }),
+        ("clock", |world| {
+            world.nodes[2].skew = 5000;
+            write(world, "k", 40, " PX 4900");
+        }),
+        ("few keys", |world| {
+            assert_eq!(ask(world, 0, 0, "FLUSHALL"), "+OK\r\n");
+            write(world, "k", 9, "");
+            world.flush_datastore(1, Some(0));
+        }),
+    ];
+    for (name, event) in events {
+        let mut world = cluster(&[3], false);
+        write(&mut world, "k", 40, "");
+        world.run(1500);
+        event(&mut world);
+        world.run(3000);
+        world.restart_datastore(0);
+        world.run(4000);
+        assert!(shortfalls(&world) == [0; 3] && world.is_settled(true), "{name}: {:?}", shortfalls(&world));
+    }
+}
+
+#[test]
+fn a_hash_tag_and_a_move_start_no_rebuild() {
+    let mut world = start(&[&[0], &[0, HALF], &[HALF / 2, HALF, HALF + HALF / 2]]);
+    write(&mut world, "{tag}", 200, " EX 1000");
+    write(&mut world, "k", 40, "");
+    world.run(3000);
+    world.begin_to_move(3, vec![HALF / 4]);
+    world.join(0, vec![HALF]);
+    world.run(6000);
+    assert_eq!((keys(&mut world).len(), shortfalls(&world).iter().sum::<u64>()), (240, 0));
+}
