@@ -1,9 +1,11 @@
 //! Datastores that keep their marker and lose most of their keys, and counts that differ without such a loss.
 
 use dynomite_log::rules::Rule;
+use dynomite_tests::resp::words;
 
-use crate::histories::{cluster, status, with_and_without};
-use crate::shards::{HALF, ask, keys, start};
+use crate::datastore::Policy;
+use crate::histories::{QUORUM, cluster, status, with_and_without};
+use crate::shards::{HALF, ask, keys, replies, start};
 use crate::world::World;
 
 /// Writes keys, each with these options of SET.
@@ -145,4 +147,41 @@ fn a_hash_tag_and_a_move_start_no_rebuild() {
     world.join(0, vec![HALF]);
     world.run(6000);
     assert_eq!((keys(&mut world).len(), shortfalls(&world).iter().sum::<u64>()), (240, 0));
+}
+
+/// The leader's datastore evicts everything so long after a request, or before it if that is negative. Returns the replies.
+fn replies_after_eviction(policies: [Policy; 2], evicts_at: i64) -> String {
+    let mut world = cluster(&[3], true);
+    world.nodes.iter_mut().for_each(|node| node.policy = policies[0]);
+    world.run(1500);
+    let leader = world.leader().unwrap();
+    assert_eq!(ask(&mut world, leader, 0, &format!("{QUORUM};SET n 100;SET lock first")), "+OK\r\n".repeat(3));
+    for now in evicts_at.min(0)..3000 {
+        if now == evicts_at {
+            world.flush_datastore(leader, None);
+            world.nodes[leader].policy = policies[1];
+        }
+        if now == 0 {
+            world.send(leader, 0, &[words("INCR n"), words("SETNX lock second")].concat());
+        }
+        world.step();
+    }
+    replies(&mut world, 0)
+}
+
+#[test]
+fn a_leader_that_has_evicted_everything_resets_no_counter_and_frees_no_lock() {
+    use Policy::{AllKeys, Unlimited};
+    let cases: [([Policy; 2], &[i64]); 3] = [
+        // The eviction comes between the search for the keys and the decision.
+        ([AllKeys, AllKeys], &[-2000, 0, 1, 2, 3, 4, 5, 6]),
+        // The limit is lifted afterwards, or has held only for a moment.
+        ([AllKeys, Unlimited], &[-2000, -1]),
+        ([Unlimited, Unlimited], &[-2000, -1]),
+    ];
+    for (policies, times) in cases {
+        let case = || times.iter().map(|at| replies_after_eviction(policies, *at)).collect::<Vec<_>>();
+        let [right, wrong] = with_and_without(Rule::Evicted, case);
+        assert!(right.iter().all(|one| one == ":101\r\n:0\r\n") && wrong != right, "{policies:?}: {right:?} {wrong:?}");
+    }
 }

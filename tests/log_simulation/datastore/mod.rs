@@ -62,6 +62,9 @@ pub enum Policy {
     #[cfg(test)]
     Volatile,
     AllKeys,
+    /// Any keys, but the datastore has no limit at present.
+    #[cfg(test)]
+    Unlimited,
 }
 
 /// The work of a datastore. The commands of scripts count like all others.
@@ -278,6 +281,8 @@ impl Datastore {
             Policy::NoEviction => (0, "noeviction"),
             #[cfg(test)]
             Policy::Volatile => (1 << 30, "volatile-lru"),
+            #[cfg(test)]
+            Policy::Unlimited => (0, "allkeys-lru"),
             Policy::AllKeys => (1 << 30, "allkeys-lru"),
         };
         format!("# Memory\r\nused_memory:0\r\nmaxmemory:{limit}\r\nmaxmemory_policy:{policy}\r\n")

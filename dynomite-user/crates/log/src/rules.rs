@@ -67,6 +67,8 @@ pub enum Rule {
     Life,
     /// A replica that lacks most keys of the others is rebuilt.
     Audit,
+    /// A leader whose datastore has evicted everything decides nothing about keys that other replicas have.
+    Evicted,
 }
 
 #[cfg(feature = "testing")]

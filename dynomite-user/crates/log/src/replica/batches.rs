@@ -189,6 +189,9 @@ impl Replica {
                 return flight.return_jobs(Event::Voided, cx);
             }
         }
+        if is_evicted {
+            self.on_marker_evicted(&flight, cx);
+        }
         let mut replies = Frames(all);
         self.complete_steps(&flight, &mut replies, cx);
         self.applied.join(&flight.applied);

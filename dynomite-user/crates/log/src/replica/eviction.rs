@@ -3,6 +3,7 @@
 //!
 //! One batch touches the keys, which also makes them the last ones to be evicted. A missing key is asked for like any key that the
 //! replica lacks, and the decision waits for the answer. The keys of `cached_reads` take the same way.
+//! A datastore that evicts even its marker may have evicted the touched keys, too, so such a decision becomes void.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -26,6 +27,7 @@ use crate::effect::forms::Form;
 use crate::effect::misses::Evicting;
 use crate::effect::{integer, name_in};
 use crate::position::NodeId;
+use crate::rules::Rule;
 use crate::view::View;
 
 /// An operator may change the policy at any time.
@@ -36,8 +38,12 @@ pub struct Eviction {
     evicts: bool,
     /// The datastore has had a policy that evicts, or does not tell its policy.
     may_have_evicted: bool,
+    /// The keys that it has evicted stay missing when an operator ends the eviction.
+    has_evicted: bool,
     /// The datastore also evicts keys without a deadline, such as the marker.
     evicts_marker: bool,
+    /// Otherwise the marker, which each batch uses, is among the last keys to go.
+    is_random: bool,
     /// The datastore does not deny INFO.
     may_ask: bool,
     asked_at: Moment,
@@ -88,7 +94,10 @@ impl Eviction {
         let info = String::from_utf8_lossy(reply);
         (self.evicts, self.may_ask) = (evicts(&info), !reply.starts_with(b"-"));
         self.may_have_evicted |= self.evicts || !self.may_ask;
-        self.evicts_marker = value_of(&info, "maxmemory_policy").is_some_and(|policy| policy.starts_with("allkeys"));
+        self.has_evicted = self.evicts || self.has_evicted && Rule::Evicted.holds();
+        let policy = value_of(&info, "maxmemory_policy").unwrap_or_default();
+        self.evicts_marker = policy.starts_with("allkeys") && (self.evicts || !Rule::Evicted.holds());
+        self.is_random = policy.ends_with("random");
     }
 }
 
@@ -125,7 +134,7 @@ impl Replica {
     pub(super) fn plan_search(&mut self, flight: &mut Flight, jobs: &mut VecDeque<Job>, cx: &mut Context) {
         let (mut keys, view): (BTreeSet<Bytes>, _) = (cx.cached_reads.begin_batch().cloned().collect(), &cx.view);
         let has_source = || view.sources().any(|(member, _)| member.datacenter == view.members.datacenter);
-        let searches = self.eviction.evicts && has_source();
+        let searches = self.eviction.has_evicted && has_source();
         for job in jobs.iter_mut().filter(|job| job.search != Search::Done) {
             // A blocking command tries again whenever a key is copied, and most of its keys are missing.
             let is_due = searches && job.search == Search::Due && job.term.is_some() && job.call.wait.is_none();
@@ -144,6 +153,18 @@ impl Replica {
             flight.batch.push_words(&[b"TOUCH", key]);
         }
         flight.readings.extend((!keys.is_empty()).then_some(Reading::Touched(keys)));
+    }
+
+    /// The batch has found no marker. A leader that steps down never proposes it, and its calls go to the next one.
+    pub(super) fn on_marker_evicted(&mut self, flight: &Flight, view: &View) {
+        let mut has_searched = false;
+        for job in flight.jobs.iter().filter(|_| flight.decides() && flight.has_writes) {
+            each_request(&job.job.call.frames, |request| has_searched |= needs_value(request));
+        }
+        let has_source = view.sources().any(|(member, _)| member.datacenter == view.members.datacenter);
+        if has_searched && has_source && !self.eviction.is_random && Rule::Evicted.holds() {
+            self.election.step_down("its datastore has evicted nearly all keys during a decision");
+        }
     }
 
     pub(super) fn on_touched(&mut self, keys: BTreeSet<Bytes>, replies: &mut Frames<'_>, cx: &mut Context) {
