@@ -77,6 +77,12 @@ groups:
     annotations:
       summary: "The log of {{ $labels.instance }} is not ready, has no leader, or is full"
       runbook_url: docs/monitoring.md#dynomitelogstalled
+  - alert: DynomiteWritesLost
+    expr: dynomite_log_lost_entries > 0
+    labels: {severity: critical}
+    annotations:
+      summary: "Writes to the keys of {{ $labels.instance }} are lost"
+      runbook_url: docs/monitoring.md#dynomitewriteslost
   - alert: DynomiteLogLeft
     expr: dynomite_log_enabled == 0 and max_over_time(dynomite_log_enabled[1h]) == 1
     for: 1m

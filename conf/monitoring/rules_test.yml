@@ -175,7 +175,18 @@ tests:
     values: '1x10 0x30'
   - series: 'dynomite_log_full{instance="b"}'
     values: '0x40'
+  - series: 'dynomite_log_lost_entries{instance="a"}'
+    values: '0x10 397x10 0x20'
   alert_rule_test:
+  - {eval_time: 2m, alertname: DynomiteWritesLost, exp_alerts: []}
+  - eval_time: 3m
+    alertname: DynomiteWritesLost
+    exp_alerts:
+    - exp_labels: {severity: critical, instance: a}
+      exp_annotations:
+        summary: Writes to the keys of a are lost
+        runbook_url: docs/monitoring.md#dynomitewriteslost
+  - {eval_time: 7m, alertname: DynomiteWritesLost, exp_alerts: []}
   - {eval_time: 5m, alertname: DynomiteLogLeft, exp_alerts: []}
   - eval_time: 7m
     alertname: DynomiteLogLeft

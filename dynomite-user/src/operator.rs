@@ -7,15 +7,12 @@ use std::time::Duration;
 
 use dynomite_base::{HostPort, address};
 use dynomite_tls::operators;
-use dynomite_user::admin::client::{self, Operator};
+use dynomite_user::admin::client::{self, ADMIN_TOKEN, Operator};
 use dynomite_user::admin::status::{self, MemberRow, StatusFormat};
 use dynomite_user::admin::{api, check, rebalance, rolling, text};
 use dynomite_user::config::{self, LoadedConfig};
 
 use crate::arguments::CommandLine;
-
-/// The environment variable with the token, if it is not in the configuration.
-const ADMIN_TOKEN: &str = "DYNOMITE_ADMIN_TOKEN";
 
 /// Follows the list of commands, in the help and in the manual.
 pub const NOTES: &str = "--json prints the answer as JSON. With --wait, drain returns when the node has ended, and check when the cluster is healthy.\n\

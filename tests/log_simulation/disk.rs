@@ -12,13 +12,26 @@ use crate::world::World;
 #[derive(Clone)]
 struct File(Rc<Vec<u8>>, usize, Vector);
 
-/// The files of a node, by shard.
+/// The files of a node by shard, and before them those that a start does not read.
 #[derive(Clone, Default)]
-pub struct Files(BTreeMap<u64, Vec<File>>);
+pub struct Files(BTreeMap<u64, Vec<File>>, BTreeMap<u64, Vec<File>>);
 
 impl Files {
     pub fn sync(&mut self) {
         self.0.values_mut().flatten().for_each(|File(bytes, synced, _)| *synced = bytes.len());
+    }
+
+    #[cfg(test)]
+    pub fn bytes(&self) -> usize {
+        self.0.values().chain(self.1.values()).flatten().map(|File(bytes, ..)| bytes.len()).sum()
+    }
+
+    pub fn read_all(&self, shard: u64) -> Recovered {
+        let mut recovered = Recovered::default();
+        for File(bytes, ..) in [&self.1, &self.0].into_iter().filter_map(|files| files.get(&shard)).flatten() {
+            recovered.read(bytes).expect("a known format");
+        }
+        recovered
     }
 
     pub fn read(&mut self) -> Vec<Recovered> {
@@ -41,6 +54,7 @@ impl World {
         node.boot += 1;
         node.files.0.values_mut().flatten().for_each(|File(bytes, synced, _)| Rc::make_mut(bytes).truncate(*synced));
         node.files.0.retain(|_, _| keeps_synced);
+        node.files.1.retain(|_, _| keeps_synced);
     }
 
     /// The files lose what was not synced, and nothing shows that: the host has not restarted.
@@ -59,6 +73,7 @@ impl World {
         let fails_at = (node.is_disk_full && !changes.is_empty()).then(|| self.random.usize(..changes.len()));
         for (number, (shard, change)) in changes.into_iter().enumerate() {
             let (files, mut fails) = (node.files.0.entry(shard).or_default(), fails_at == Some(number));
+            let retired = node.files.1.entry(shard).or_default();
             match change {
                 FileChange::Append(mut records) => {
                     if fails {
@@ -80,11 +95,12 @@ impl World {
                         (*synced, *logged) = (bytes.len(), segment.logged);
                     }
                     let needless = files.iter().take_while(|File(_, _, logged)| segment.floor.includes(logged)).count();
-                    files.drain(..needless);
+                    retired.extend(files.drain(..needless));
+                    retired.drain(..retired.len().saturating_sub(segment.files_kept.saturating_sub(files.len())));
                     let synced = segment.start.len();
                     files.push(File(Rc::new(segment.start), synced, Vector::default()));
                 }
-                FileChange::DeleteAll => files.clear(),
+                FileChange::DeleteAll => (*files, *retired) = Default::default(),
             }
             if fails {
                 return false;

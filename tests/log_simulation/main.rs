@@ -50,6 +50,8 @@ mod pace;
 mod planned;
 mod progress;
 mod ring;
+#[cfg(test)]
+mod saves;
 mod scale;
 mod schedule;
 #[cfg(test)]

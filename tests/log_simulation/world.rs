@@ -344,6 +344,10 @@ impl World {
             self.disconnect(at);
             return self.drop_links(at);
         }
+        let node = &mut self.nodes[at];
+        for shard in output.older_files {
+            node.writer.iter_mut().for_each(|writer| writer.on_older_files(shard, &node.files.read_all(shard)));
+        }
         if output.closes_datastore {
             self.close_connection(at);
         } else if !output.to_datastore.is_empty() && self.nodes[at].is_connected {

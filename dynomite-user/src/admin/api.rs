@@ -125,7 +125,9 @@ documents! {
         /// The replicas whose writes cannot be merged with this node's.
         diverged_from: String,
         /// How often the datastore has had under half of the keys of the other replicas since the node's start.
-        shortfalls: u64 }
+        shortfalls: u64,
+        /// The entries whose writes no replica has, until an operator accepts that.
+        lost_entries: u64 }
     /// A node's hints for others, and its last anti-entropy run if there was one.
     struct Healing { hints: u64, hint_bytes: u64, hints_dropped: u64, keys_healed: u64, comparison: Option<Comparison> }
     struct Comparison { age_seconds: u64, keys_differing: u64, keys_undecided: u64 }

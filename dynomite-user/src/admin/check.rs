@@ -196,6 +196,12 @@ fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
             found.problem(address, "its log is full, so writes fail", "bring back the missing replicas");
         }
     }
+    let losers: Vec<String> = logs().filter(|(_, log)| log.lost_entries > 0).map(|(one, _)| one.address()).collect();
+    if !losers.is_empty() {
+        let finding =
+            format!("writes to the keys of {} are lost, because no datastore and no log had them", losers.join(", "));
+        found.problem("cluster", finding, "run `dynomite restore` with a backup, or `dynomite admin accept-loss`");
+    }
     // The first node says why, and the others refer to it.
     let plain = logs().filter(|(_, log)| !log.enabled && !log.state.starts_with(dynomite_state::TROUBLE));
     if let Some((_, log)) = plain.min_by_key(|(_, log)| log.state.contains("says why")) {

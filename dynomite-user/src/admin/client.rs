@@ -129,6 +129,9 @@ fn query(parameters: &[Parameter], words: &[String]) -> Option<String> {
     is_complete.then(|| pairs.collect())
 }
 
+/// The environment variable with the token, if it is not in the configuration.
+pub const ADMIN_TOKEN: &str = "DYNOMITE_ADMIN_TOKEN";
+
 /// An operator's credentials for requests that change a node.
 #[derive(Default)]
 pub struct Operator {

@@ -66,6 +66,8 @@ pub trait Heal: Send + Sync {
     fn repair(&self, repair: ComparisonJob) -> Result<(), String>;
     /// Keeps this node's keys against those of diverged replicas. Returns false if there are none.
     fn resolve(&self) -> bool;
+    /// Ends the report of lost writes. Returns false if the node has no log.
+    fn accept_loss(&self) -> bool;
     /// Returns a JSON object for each replica that has missed writes.
     fn hints(&self) -> Vec<serde_json::Value>;
 }

@@ -253,6 +253,12 @@ pub static ROUTES: &[HttpRoute] = &[
         v1::resolve,
     ),
     change(
+        "/v1/accept-loss",
+        &[],
+        "accept that the writes which check reports are lost; one node tells all others",
+        v1::accept_loss,
+    ),
+    change(
         "/v1/move",
         &[required("tokens", "TOKENS")],
         "give this node other tokens; it and its neighbours copy the keys that they lack from other racks",

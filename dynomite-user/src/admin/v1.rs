@@ -326,6 +326,14 @@ pub fn resolve(admin: &Admin, _: &HttpRequest) -> Handled {
     done(json!({ "resolved": true }))
 }
 
+pub fn accept_loss(admin: &Admin, _: &HttpRequest) -> Handled {
+    let has_log = admin.heal.as_ref().is_some_and(|heal| heal.accept_loss());
+    if has_log {
+        tracing::info!("an operator has accepted all losses of writes so far");
+    }
+    done(json!({ "accepted": has_log }))
+}
+
 fn progress(admin: &Admin) -> JobProgress {
     let total = |stat| admin.registry.total(stat);
     JobProgress { compared: total(Stat::keys_compared), differing: total(Stat::keys_differing) }

@@ -1,4 +1,5 @@
 //! The files of the log: one directory for each shard, with numbered files of which the last one is appended to.
+//! A file that is kept only for a restart of the datastore ends in `.old` instead of `.log`, and a start does not read it.
 //! Owns: their names, and the thread that syncs and deletes them. `dynomite_log::record` has their content.
 
 use std::collections::BTreeMap;
@@ -35,10 +36,23 @@ struct ShardFiles {
     number: u64,
     /// The files before the current one, each with the entries up to its end.
     older: Vec<(u64, Vector)>,
+    /// The files before those, which end in `.old`.
+    retired: Vec<u64>,
 }
 
-/// A shard with its new current file, if it has one, and the paths that are needless once all current files are synced.
-struct SyncOrder(u64, Option<Arc<File>>, Vec<PathBuf>);
+enum SyncOrder {
+    /// A shard has a new current file. Once that is synced, the files of `retired` are renamed, and then those of `needless` deleted.
+    Begin {
+        shard: u64,
+        file: Arc<File>,
+        retired: Vec<u64>,
+        needless: Vec<u64>,
+    },
+    Delete {
+        shard: u64,
+        directory: PathBuf,
+    },
+}
 
 fn directory_of(directory: &Path, shard: u64) -> PathBuf {
     directory.join(format!("{shard:016x}"))
@@ -46,6 +60,10 @@ fn directory_of(directory: &Path, shard: u64) -> PathBuf {
 
 fn path_of(directory: &Path, shard: u64, number: u64) -> PathBuf {
     directory_of(directory, shard).join(format!("{number:010}.log"))
+}
+
+fn retired_path_of(directory: &Path, shard: u64, number: u64) -> PathBuf {
+    path_of(directory, shard, number).with_extension("old")
 }
 
 /// Returns the numbers that `parse` finds among the names in a directory, in ascending order.
@@ -72,15 +90,19 @@ fn sync_until_closed(directory: &Path, orders: &Receiver<SyncOrder>) -> io::Resu
     let sync = |path: &Path| File::open(path).ok().map_or(Ok(false), |file| file.sync_all().map(|()| true));
     loop {
         match orders.recv_timeout(SYNC_PERIOD.saturating_sub(synced_at.elapsed())) {
-            Ok(SyncOrder(shard, Some(file), needless)) => {
+            Ok(SyncOrder::Begin { shard, file, retired, needless }) => {
                 current.insert(shard, file.clone()).into_iter().chain([file]).try_for_each(|file| file.sync_data())?;
                 if sync(&directory_of(directory, shard))? && sync(directory)? {
-                    needless.iter().for_each(|path| _ = fs::remove_file(path));
+                    let old = |number| retired_path_of(directory, shard, number);
+                    retired
+                        .into_iter()
+                        .for_each(|number| _ = fs::rename(path_of(directory, shard, number), old(number)));
+                    needless.into_iter().for_each(|number| _ = fs::remove_file(old(number)));
                 }
             }
-            Ok(SyncOrder(shard, None, needless)) => {
+            Ok(SyncOrder::Delete { shard, directory }) => {
                 current.remove(&shard);
-                needless.iter().for_each(|path| _ = fs::remove_dir_all(path));
+                let _ = fs::remove_dir_all(directory);
             }
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return current.values().try_for_each(|file| file.sync_data()),
@@ -115,6 +137,9 @@ impl Files {
                 files.older.push((number, logged));
                 files.number = number;
             }
+            files.retired =
+                numbers_in(&directory_of(directory, shard), |name| name.strip_suffix(".old")?.parse().ok())?;
+            files.number = files.retired.iter().copied().fold(files.number, u64::max);
             shards.insert(shard, files);
             contents.push(recovered);
         }
@@ -133,6 +158,24 @@ impl Files {
             Files { directory: directory.to_owned(), _lock: lock, shards, syncer, sync_failure, has_new_tag: false },
             contents,
         ))
+    }
+
+    /// Reads all files of a shard, also the retired ones. A file that cannot be read leaves a gap, which the writer notices.
+    pub fn read_all(&self, shard: u64) -> Recovered {
+        let mut recovered = Recovered::default();
+        let Some(files) = self.shards.get(&shard) else { return recovered };
+        let older = files.older.iter().map(|(number, _)| *number);
+        for number in files.retired.iter().copied().chain(older).chain([files.number]) {
+            // The other thread may rename the file meanwhile.
+            let bytes = fs::read(path_of(&self.directory, shard, number));
+            match bytes.or_else(|_| fs::read(retired_path_of(&self.directory, shard, number))) {
+                Ok(bytes) => _ = recovered.read(&bytes),
+                Err(error) => {
+                    tracing::warn!("file {number} of the log in {} is not read: {error}", self.directory.display());
+                }
+            }
+        }
+        recovered
     }
 
     pub fn apply(&mut self, changes: Vec<(u64, FileChange)>) -> io::Result<()> {
@@ -169,10 +212,13 @@ impl Files {
             files.older.push((files.number, segment.logged));
         }
         files.number += 1;
-        let needless = files.older.iter().take_while(|(_, logged)| segment.floor.includes(logged)).count();
-        let needless = files.older.drain(..needless).map(|(number, _)| path_of(&self.directory, shard, number));
+        let retired = files.older.iter().take_while(|(_, logged)| segment.floor.includes(logged)).count();
+        let retired: Vec<u64> = files.older.drain(..retired).map(|(number, _)| number).collect();
+        files.retired.extend(&retired);
+        let first_kept = files.number.saturating_sub(segment.files_kept as u64);
+        let needless = files.retired.extract_if(.., |number| *number < first_kept).collect();
         // A thread that has ended has left its error.
-        let _ = self.syncer.send(SyncOrder(shard, Some(file), needless.collect()));
+        let _ = self.syncer.send(SyncOrder::Begin { shard, file, retired, needless });
         Ok(())
     }
 
@@ -183,7 +229,7 @@ impl Files {
             let deleted = directory.with_extension("deleted");
             let _ = fs::remove_dir_all(&deleted);
             fs::rename(directory, &deleted)?;
-            let _ = self.syncer.send(SyncOrder(shard, None, vec![deleted]));
+            let _ = self.syncer.send(SyncOrder::Delete { shard, directory: deleted });
         }
         Ok(())
     }

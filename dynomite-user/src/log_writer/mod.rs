@@ -2,31 +2,27 @@
 //! Owns: the order of the output. Records are written before anything that depends on them is sent.
 
 mod files;
+mod handle;
 mod links;
 mod original;
 mod pipe;
 
 use std::collections::VecDeque;
-use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, Sender};
 use std::time::Duration;
 
-use dynomite_base::{Clock, Moment};
-use dynomite_log::call::{Caller, Failure, Outcome, Submission};
-use dynomite_log::{EndTimer, EndsLog, NodeId, Output, Remainder, Ring, Settings, Status, Vector, Writer};
-use dynomite_ring::{TokenSet, Topology};
-use dynomite_state::WriteTracker;
-use mio::{Events, Poll, Token, Waker};
+use dynomite_base::Moment;
+use dynomite_log::{EndTimer, EndsLog, NodeId, Output, Remainder, Ring, Writer};
+use dynomite_ring::Topology;
+use mio::{Events, Poll, Token};
 use tokio::sync::oneshot;
 
-use crate::net::stream::Stream;
 use files::Files;
+pub use handle::{Command, Inbox, Options, Prepared, Surroundings, prepare};
 use links::{FIRST_TOKEN, Links};
 use pipe::Pipe;
 
@@ -41,115 +37,6 @@ const DATASTORE_REDIAL: Duration = Duration::from_millis(50);
 const REOPEN: Duration = Duration::from_secs(1);
 /// A replica waits so long for its calls and for the other nodes before it ends.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The rest of the node, as the writer needs it.
-pub trait Surroundings: Send {
-    /// Returns this node's id and the ring if they have changed. `next` is a ring that the node is about to use.
-    fn changed_ring(&mut self, next: Option<Arc<Topology>>) -> Option<(NodeId, Ring)>;
-    fn is_willing(&self) -> bool;
-    /// Returns true if another process serves for this node.
-    fn is_replaced(&self) -> bool;
-    /// Returns true while a process that this one has replaced serves clients.
-    fn has_predecessor(&self) -> bool;
-    /// Returns `Some` if the node gives up the log, with true once its workers make no more calls. `peer` has begun to do that.
-    fn is_ending(&self, peer: Option<NodeId>) -> Option<bool>;
-    /// The log has ended. `None`: this process had no replica.
-    fn on_end(&mut self, remainder: Option<Remainder>);
-    /// Starts to connect. Returns the stream and the first bytes to send.
-    fn dial_node(&self, id: NodeId, attempt: u32) -> Option<(Stream, Vec<u8>)>;
-    fn dial_datastore(&mut self) -> io::Result<Stream>;
-    fn answer(&self, answers: Vec<(Caller, Outcome)>);
-    /// Tells the clients that cache these keys to forget them.
-    fn invalidate(&self, keys: Arc<[Key]>);
-    /// When this returns, nothing reads a datastore that is not readable.
-    fn set_readable(&mut self, is_readable: bool);
-    fn show(&mut self, status: Status);
-}
-
-pub enum Command {
-    Submit(Vec<Submission>),
-    /// A connection that another node's writer has opened.
-    Link(Stream),
-    /// Copy these keys from that replica.
-    Copy(NodeId, Vec<Key>, Sender<()>),
-    /// Rebuild the datastore. The answer is false if no complete replica is reachable.
-    Rebuild(Sender<bool>),
-    /// Keep this node's keys, and replace those of diverged replicas. The answer is false if there are none.
-    Resolve(Sender<bool>),
-    /// The node uses this ring as soon as the sender is dropped.
-    Ring(Arc<Topology>, oneshot::Sender<()>),
-    /// The workers have ended.
-    Stop,
-}
-
-/// Sends commands to the writer, from any thread.
-#[derive(Clone)]
-pub struct Inbox {
-    commands: Sender<Command>,
-    waker: Arc<Waker>,
-}
-
-impl Inbox {
-    pub fn send(&self, command: Command) {
-        if self.commands.send(command).is_ok() {
-            let _ = self.waker.wake();
-        }
-    }
-}
-
-/// A writer without a thread. Commands wait until it is started.
-pub struct Prepared {
-    poll: Poll,
-    commands: Receiver<Command>,
-    /// The `Settings::parents` that the previous log of this process has left.
-    parents: Vec<(TokenSet, Vector)>,
-}
-
-pub struct Options {
-    pub settings: Settings,
-    pub id: NodeId,
-    /// `None`: the log is only in memory.
-    pub directory: Option<PathBuf>,
-    /// Identifies the node on its host. Only one process with this name has the replica.
-    pub name: String,
-    pub clock: Clock,
-    pub writes: WriteTracker,
-}
-
-pub fn prepare() -> io::Result<(Prepared, Inbox)> {
-    let (poll, (sender, commands)) = (Poll::new()?, channel());
-    let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
-    Ok((Prepared { poll, commands, parents: Vec::new() }, Inbox { commands: sender, waker }))
-}
-
-impl Prepared {
-    /// Runs a writer. If its log ends before the node stops, `ended` gets this value back.
-    pub fn start(
-        self,
-        options: Options,
-        surroundings: Box<dyn Surroundings>,
-        ended: Sender<Prepared>,
-    ) -> io::Result<std::thread::JoinHandle<()>> {
-        let settings = Settings { parents: self.parents.clone(), ..options.settings.clone() };
-        let writer = Writer::new(settings, options.id, RandomState::new().hash_one(0));
-        let run = move || {
-            Thread::new(self, options, writer, surroundings).run().into_iter().for_each(|next| _ = ended.send(next));
-        };
-        // A node whose writer has broken an invariant must not go on to serve reads, also in a build that unwinds.
-        let run = move || catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| std::process::abort());
-        std::thread::Builder::new().name("log".to_owned()).spawn(run)
-    }
-
-    /// Drops the waiting commands, and returns the failures for the calls among them. Calls come only from workers that were
-    /// not idle in time at the end of a log.
-    pub fn refuse_commands(&self) -> Vec<(Caller, Outcome)> {
-        let submissions = self
-            .commands
-            .try_iter()
-            .filter_map(|command| if let Command::Submit(all) = command { Some(all) } else { None });
-        submissions.flatten().filter_map(|one| Some((one.caller()?, Err(Failure::NoReplica)))).collect()
-    }
-}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -289,6 +176,11 @@ impl Thread {
                     let _ = answer.send(has_begun);
                 }
                 Command::Resolve(answer) => _ = answer.send(self.writer.resolve()),
+                Command::AcceptLoss(answer) => {
+                    self.writer.accept_losses();
+                    self.surroundings.show(self.writer.status());
+                    let _ = answer.send(true);
+                }
                 Command::Ring(next, waiter) => {
                     self.follow_ring(Some(next));
                     self.ring_waiters.push(waiter);
@@ -418,6 +310,9 @@ impl Thread {
         {
             self.fail(&error, output);
             return true;
+        }
+        if let Some(files) = &self.files {
+            output.older_files.iter().for_each(|shard| self.writer.on_older_files(*shard, &files.read_all(*shard)));
         }
         self.surroundings.set_readable(self.writer.is_readable());
         let mut is_lost = output.closes_datastore;

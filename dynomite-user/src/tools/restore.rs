@@ -9,11 +9,13 @@ use anyhow::{Context as _, anyhow, ensure};
 use dynomite_protocol::Database;
 use dynomite_replication::Conversation;
 use dynomite_ring::{HashKind, HashTag, Partitioner};
+use dynomite_tls::operators;
 
 use super::copy::{self, Key, Target};
 use super::loader::{self, Loader};
 use super::manifest::Manifest;
 use super::say;
+use crate::admin::client::{self, Operator};
 use crate::config::Config;
 use crate::progress::Progress;
 
@@ -46,7 +48,23 @@ pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
     write().with_context(|| format!("the restore has stopped after {copied} keys, and can be repeated"))?;
     drop(progress);
     say!("{copied} keys and {} function libraries are restored.", manifest.libraries.len());
+    if let Err(why) = accept_loss(config) {
+        writeln!(
+            io::stderr(),
+            "If `dynomite admin check` reports lost writes, run `dynomite admin accept-loss` ({why})."
+        )?;
+    }
     Ok(())
+}
+
+/// The backup is the operator's answer to a loss of writes, so the cluster stops reporting that.
+fn accept_loss(config: &Config) -> Result<(), String> {
+    let tls = (!config.stats_tls.are_absent()).then(|| operators::client(&config.stats_tls));
+    let token = std::env::var(client::ADMIN_TOKEN).ok().or(config.admin_token.clone());
+    let operator = Operator { token, tls: tls.transpose().map_err(|why| format!("stats_tls: {why}"))? };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|why| why.to_string())?;
+    let stats = &config.stats_listen;
+    runtime.block_on(client::change(stats.local_host(), stats.port, &["accept-loss"], &operator)).map(drop)
 }
 
 /// Checks the backup, says what it overwrites, and asks. Returns its manifest and the number of its keys.

@@ -100,6 +100,10 @@ fn a_lost_datastore_may_cost_one_copy() {
 fn an_ordered_rebuild_copies_each_key_twice() {
     let mut world = filled(&[3]);
     assert!(world.rebuild(1));
+    assert!((0..10_000).any(|_| {
+        world.step();
+        world.is_settled(true)
+    }));
     assert_eq!(cause(&mut world), Some(Cause::DoubleCopies));
 }
 

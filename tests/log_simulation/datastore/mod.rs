@@ -104,6 +104,8 @@ pub struct Datastore {
     pub is_full: bool,
     /// It counts so many further keys, which have expired.
     pub unreclaimed: Option<u64>,
+    /// The time of its last RDB file, or 0 before the first one. `None`: it never saves.
+    pub saved_at: Option<u64>,
 }
 
 impl Default for Datastore {
@@ -157,6 +159,7 @@ impl Datastore {
             is_refusing,
             is_full,
             unreclaimed: None,
+            saved_at: None,
         }
     }
 
@@ -249,6 +252,7 @@ impl Datastore {
                 let info: String = sections.iter().map(|section| self.info(section)).collect();
                 encode::bulk(info.as_bytes(), out);
             }
+            (b"CONFIG", [b"GET", b"save"]) => encode::command(&["save", self.saved_at.map_or("", |_| "3600 1")], out),
             (b"COMMAND", [what, command @ ..]) if is(what, "getkeys") || is(what, "getkeysandflags") => {
                 write_keys(command, is(what, "getkeysandflags"), out)?;
             }
@@ -276,6 +280,9 @@ impl Datastore {
             }
             return info
                 + &self.unreclaimed.map_or(String::new(), |count| format!("db0:keys={count},expires={count}\r\n"));
+        }
+        if is(section, "persistence") {
+            return format!("rdb_last_save_time:{}\r\n", self.saved_at.unwrap_or(0) / 1000);
         }
         let (limit, policy) = match self.policy {
             Policy::NoEviction => (0, "noeviction"),

@@ -13,7 +13,7 @@
 //! | `replica`, `batch`, `scan`, `marker`, `recorder` | the transactions on this node's datastore |
 //! | `merge`, `dirty` | concurrent writes, and keys that need a copy |
 //! | `clocks`, `stamps` | the time that orders concurrent writes |
-//! | `history`, `identity`, `phase`, `key_counts` | whose data count, and what a datastore is good for |
+//! | `history`, `identity`, `phase`, `key_counts`, `loss` | whose data count, and what a datastore is good for |
 //! | `election` | the leader of a datacenter, and its decisions |
 //! | `shard`, `members`, `view`, `context`, `writer` | the replicas of one shard, and all shards of a node |
 //! | `message`, `peers`, `record`, `version` | the wire and the disk |
@@ -31,6 +31,7 @@ mod executed;
 mod history;
 mod identity;
 mod key_counts;
+mod loss;
 mod marker;
 mod members;
 mod merge;
@@ -57,6 +58,7 @@ mod writer;
 
 pub use clocks::DIFFERENCE_MAX as CLOCK_DIFFERENCE_MAX;
 pub use effect::{FUNCTIONS, Value};
+pub use loss::Loss;
 #[cfg(feature = "testing")]
 pub use marker::may_have_wrong_keys;
 pub use marker::{ONLY_FIRST_DATABASE, first_marker};

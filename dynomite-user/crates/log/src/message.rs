@@ -11,6 +11,7 @@ use crate::clocks::Reading;
 use crate::entry::{Base, Entry, Term};
 use crate::history::Span;
 use crate::key_counts::{Class, KeyCounts};
+use crate::loss::Loss;
 use crate::position::{NodeId, Origin, Vector};
 use crate::version::{Announcement, Version};
 
@@ -136,6 +137,8 @@ pub(crate) enum Message {
         cursor: Bytes,
     },
     Sample(Box<Sample>),
+    /// An operator has accepted the losses of all shards up to this time.
+    Accepted(u64),
 }
 
 impl Message {
@@ -144,7 +147,7 @@ impl Message {
         match self {
             Message::FullReport(..) | Message::VoteAfter { .. } => Version::HISTORIES,
             Message::Call { route: Route::HomeAfter(_), .. } => Version::HISTORIES,
-            Message::WantSample { .. } | Message::Sample(_) => Version::HISTORIES,
+            Message::WantSample { .. } | Message::Sample(_) | Message::Accepted(_) => Version::HISTORIES,
             _ => Version::OLDEST,
         }
     }
@@ -259,6 +262,7 @@ pub(crate) struct History {
     /// The shard sets it for each receiver. `None`: the report has the form of the oldest version.
     pub clock: Option<Reading>,
     pub keys: KeyCounts,
+    pub loss: Loss,
 }
 
 /// The content of a replica's datastore.

@@ -12,6 +12,7 @@ use dynomite_ring::TokenSet;
 use serde::{Deserialize, Serialize};
 
 use crate::entry::{Base, Entry, Term};
+use crate::loss::Loss;
 use crate::marker::Lineage;
 use crate::message::{LENGTH_BYTES, Trouble, set_length, split_framed, write_value};
 use crate::position::{NodeId, Origin, Vector};
@@ -60,6 +61,10 @@ pub(crate) enum Record {
     Refused(Bytes),
     /// The history that the log stands for without having its entries.
     Parent(Vector),
+    /// The files that are kept, up to this one.
+    Files(Vec<FileStart>),
+    /// The last loss, and the time up to which losses are accepted.
+    Loss(Loss, u64),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +83,14 @@ pub(crate) struct State {
     pub base: Base,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FileStart {
+    /// The file and the later ones have all entries behind these.
+    pub logged: Vector,
+    /// The size of the file, or that of its entries in memory if that is greater.
+    pub bytes: u64,
+}
+
 /// The start of a new file.
 #[derive(Clone, Debug)]
 pub struct Segment {
@@ -85,14 +98,20 @@ pub struct Segment {
     pub start: Vec<u8>,
     /// The entries of all files before it.
     pub logged: Vector,
-    /// Files whose entries this vector includes may be deleted.
+    /// A start no longer reads the files whose entries this vector includes.
     pub floor: Vector,
+    /// Such a file is deleted, unless it is among so many last ones before the new file.
+    pub files_kept: usize,
 }
 
 impl Record {
     /// Returns the first version whose files have this record.
     pub(crate) fn since(&self) -> Version {
-        if let Record::Parent(_) = self { Version::HISTORIES } else { Version::OLDEST }
+        if let Record::Parent(_) | Record::Files(_) | Record::Loss(..) = self {
+            Version::HISTORIES
+        } else {
+            Version::OLDEST
+        }
     }
 
     /// Appends a frame with this record alone.
@@ -169,6 +188,9 @@ pub struct Recovered {
     pub(crate) proposed: VecDeque<Arc<Entry>>,
     pub(crate) dirty: BTreeMap<Bytes, RecordedKey>,
     pub(crate) parent: Vector,
+    pub(crate) files: Vec<FileStart>,
+    pub(crate) loss: Loss,
+    pub(crate) accepted_micros: u64,
     pub(crate) applied: Vector,
     pub(crate) delivered: BTreeMap<NodeId, Option<Vector>>,
     pub(crate) is_closed: bool,
@@ -186,6 +208,7 @@ impl Recovered {
     pub fn read(&mut self, file: &[u8]) -> Result<Vector, NewerFormat> {
         let (version, mut rest) = split_header(file)?.unwrap_or((Version::OLDEST, file));
         self.version = self.version.max(version);
+        let earlier = self.entries.len();
         while let Some((records, after)) = Frame::decode(rest).filter(|_| rest.len() < file.len()) {
             records.into_iter().for_each(|record| self.add(record));
             rest = after;
@@ -193,6 +216,8 @@ impl Recovered {
         // A process that dies within a write leaves an incomplete frame. It has sent nothing that depends on it.
         let is_cut = rest.len() < file.len() && split_framed(rest).is_none_or(|(_, after)| after.len() < 4);
         self.is_damaged |= !is_cut || Frame::ends(rest);
+        let bytes = self.entries[earlier..].iter().map(|entry| entry.bytes()).sum::<usize>().max(file.len());
+        self.files.last_mut().into_iter().for_each(|last| last.bytes = bytes as u64);
         let mut logged = Vector::default();
         self.entries.iter().for_each(|entry| logged.raise(entry.origin, entry.number));
         Ok(logged)
@@ -215,7 +240,7 @@ impl Recovered {
     fn add(&mut self, record: Record) {
         self.is_closed = record == Record::Closed;
         match record {
-            Record::Begin => (self.proposed, self.dirty) = Default::default(),
+            Record::Begin => (self.proposed, self.dirty, self.files) = Default::default(),
             Record::State(state) => (self.tokens, self.state) = (TokenSet::new(state.ranges.clone()), Some(*state)),
             Record::Entry(entry) => self.entries.push(entry),
             Record::Proposed(entry) => self.proposed.push_back(entry),
@@ -232,6 +257,8 @@ impl Recovered {
             Record::Applied(applied) => self.applied = applied,
             Record::Delivered(id, applied) => _ = self.delivered.insert(id, applied),
             Record::Parent(parent) => self.parent = parent,
+            Record::Files(files) => self.files = files,
+            Record::Loss(loss, accepted) => (self.loss, self.accepted_micros) = (loss, accepted),
             Record::Closed => {}
         }
     }

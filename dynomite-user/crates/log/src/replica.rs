@@ -24,10 +24,12 @@
 //! | `audit`, `samples` | notices a datastore that has lost most of its keys |
 //! | `source`, `rebuild`, `copying` | finds the source of all keys; gets and gives their values |
 //! | `flush`, `retirement` | deletes the keys of the shard: for a client, and when other nodes own them |
+//! | `archive`, `losses` | keeps files back to the datastore's last save; reports the writes that are lost all the same |
 //! | `witnesses` | makes sure that a shard is new |
 //! | `files`, `recovery`, `ending` | saves the state, finds the position of a datastore after a restart, and gives up the log |
 
 mod apply;
+mod archive;
 mod audit;
 mod batches;
 mod copying;
@@ -43,6 +45,7 @@ mod insertions;
 mod lacking;
 mod libraries;
 mod lives;
+mod losses;
 mod markers;
 mod observe;
 mod pace;
@@ -68,6 +71,7 @@ use crate::election::Election;
 use crate::entry::{Entry, Voter};
 use crate::history::Span;
 use crate::identity::{Identity, OwnStream, Rivals};
+use crate::loss::Loss;
 use crate::merge::Window;
 use crate::message::{Fitness, Message, Report, Trouble};
 use crate::phase::{Phase, Stop};
@@ -93,6 +97,8 @@ pub struct Replica {
     delivery: delivery::Delivery,
     checkpoints: VecDeque<truncation::Checkpoint>,
     files: files::Files,
+    archive: archive::Archive,
+    loss: Loss,
 
     /// The committed entries that the datastore has.
     applied: Vector,

@@ -69,6 +69,8 @@ pub enum Rule {
     Audit,
     /// A leader whose datastore has evicted everything decides nothing about keys that other replicas have.
     Evicted,
+    /// The files keep the entries since the datastore's last save.
+    Archive,
 }
 
 #[cfg(feature = "testing")]

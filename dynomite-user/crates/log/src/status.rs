@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::loss::Loss;
 use crate::position::NodeId;
 use crate::version::Version;
 
@@ -83,6 +84,8 @@ pub struct Status {
     pub has_only_first_database: bool,
     /// The replicas whose writes cannot be merged with this node's. An operator must say whose keys stay.
     pub diverged_from: Vec<NodeId>,
+    /// The writes that no replica has any more, until an operator accepts that.
+    pub loss: Loss,
     /// Entries in the log that the datastore does not have yet.
     pub unapplied: u64,
     pub keys_in_doubt: usize,
@@ -114,6 +117,8 @@ impl Status {
         self.is_full |= shard.is_full;
         self.has_wrong_clock |= shard.has_wrong_clock;
         self.has_foreign_keys |= shard.has_foreign_keys;
+        let entries = self.loss.entries.saturating_add(shard.loss.entries);
+        self.loss = Loss { entries, ..self.loss.max(shard.loss) };
         self.unapplied += shard.unapplied;
         self.keys_in_doubt += shard.keys_in_doubt;
         self.keys_refused += shard.keys_refused;

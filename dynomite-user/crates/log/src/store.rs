@@ -25,6 +25,8 @@ pub struct Store {
     logged: Vector,
     appended: u64,
     bytes: usize,
+    /// The size of all entries that were ever appended.
+    bytes_appended: usize,
     skips: u64,
 }
 
@@ -39,6 +41,10 @@ impl Store {
 
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub fn bytes_appended(&self) -> usize {
+        self.bytes_appended
     }
 
     /// Returns how often the log has skipped entries that it never had.
@@ -56,6 +62,7 @@ impl Store {
         invariant!(self.accepts(&entry), "a log has no gap, and has everything that its entries have seen");
         self.logged.set(entry.origin, entry.number);
         self.bytes += entry.bytes();
+        self.bytes_appended = self.bytes_appended.wrapping_add(entry.bytes());
         self.appended += 1;
         self.streams.entry(entry.origin).or_default().push_back(Stored { entry, order: self.appended, at: now });
     }
@@ -118,6 +125,23 @@ impl Store {
     pub fn skip_to(&mut self, vector: &Vector) {
         self.skips += 1;
         self.raise_floor(vector);
+    }
+
+    /// Lowers the floor. Returns false, and changes nothing, unless `entries` has all dropped ones behind it in causal order.
+    pub fn take_back(&mut self, floor: &Vector, entries: &[Arc<Entry>], now: Moment) -> bool {
+        let mut longer = Store { floor: floor.clone(), logged: floor.clone(), skips: self.skips, ..Store::default() };
+        // The newest entries may not be in a file yet.
+        for entry in entries.iter().filter(|entry| entry.is_within(&self.logged)).chain(self.beyond(&self.floor)) {
+            if longer.accepts(entry) {
+                let kept = self.stored(entry.origin, entry.number);
+                longer.append(kept.map_or(entry, |kept| &kept.entry).clone(), kept.map_or(now, |kept| kept.at));
+            }
+        }
+        let is_complete = longer.logged == self.logged && self.floor.includes(floor) && self.floor != *floor;
+        if is_complete {
+            *self = Store { bytes_appended: self.bytes_appended, ..longer };
+        }
+        is_complete
     }
 
     fn raise_floor(&mut self, vector: &Vector) {

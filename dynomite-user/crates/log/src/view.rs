@@ -52,6 +52,8 @@ pub struct View {
     pub may_scan: bool,
     /// Of the parts of a shard, this one publishes the messages in entries of the whole.
     pub publishes_inherited: bool,
+    /// An operator has accepted the losses up to this time.
+    pub accepted_micros: u64,
     /// Since when a node without a replica asks for reports.
     pub asks_since: Moment,
 }

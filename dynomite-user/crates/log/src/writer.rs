@@ -53,6 +53,8 @@ pub use ending::{EndTimer, EndsLog};
 pub struct Output {
     /// Each change with the id of its shard, in order.
     pub files: Vec<(u64, FileChange)>,
+    /// Read all files of these shards, also those that a start leaves out, and call `Writer::on_older_files` for each.
+    pub older_files: Vec<u64>,
     /// Close the connection to the datastore, and call `Writer::on_datastore_lost`.
     pub closes_datastore: bool,
     pub to_datastore: Vec<u8>,
@@ -176,6 +178,18 @@ impl Writer {
         has_any
     }
 
+    /// Ends the report of all losses so far, in the whole cluster.
+    pub fn accept_losses(&mut self) {
+        let last = self.replicas().map(|(replica, cx)| replica.loss(cx).micros).max().unwrap_or(0);
+        self.on_accepted(last.max(self.cx.wall_micros));
+    }
+
+    fn on_accepted(&mut self, micros: u64) {
+        if micros > self.cx.accepted_micros {
+            self.set_all(|view| view.accepted_micros = micros);
+        }
+    }
+
     /// Replaces these keys by those of another replica.
     pub fn copy(&mut self, source: NodeId, keys: &[Box<[u8]>]) {
         self.each(|Shard { replica, cx, .. }| {
@@ -198,6 +212,7 @@ impl Writer {
         }
         self.ask_for_positions();
         self.tell_ending();
+        self.tell_acceptance();
         self.take_output()
     }
 

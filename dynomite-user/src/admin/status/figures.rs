@@ -123,6 +123,7 @@ impl LogStatus {
             version,
             version_max,
             diverged_from,
+            lost_entries: log["lost_entries"].as_u64().unwrap_or(0),
             shortfalls: log["shortfalls"].as_u64().unwrap_or(0),
             enabled: log["enabled"] == 1,
             state,

@@ -45,6 +45,10 @@ impl Heal for HealerThread {
         self.cluster.ask_log(Command::Resolve)
     }
 
+    fn accept_loss(&self) -> bool {
+        self.cluster.ask_log(Command::AcceptLoss)
+    }
+
     fn hints(&self) -> Vec<serde_json::Value> {
         self.describe()
     }

@@ -83,6 +83,16 @@ impl Sections for ShownLog {
             "1 until an operator has said whose keys stay: see admin check",
             (!diverged.is_empty()).into(),
         );
+        section.gauge(
+            "lost_entries",
+            "entries whose writes no replica has, until admin accept-loss or a restore",
+            status.loss.entries,
+        );
+        section.gauge(
+            "lost_at_seconds",
+            "when the last of those losses was found, in seconds since 1970",
+            status.loss.micros / 1_000_000,
+        );
         section.gauge("ready", "1 while the datastore is complete and current", status.obstacle.is_none().into());
         section.gauge(
             "has_leader",

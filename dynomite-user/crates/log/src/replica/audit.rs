@@ -234,7 +234,7 @@ impl Replica {
         let is_due = self.audit.counts_at <= view.now || self.audit.is_stale && self.phase.is_whole();
         if self.audit.counts.is_some() && (is_due || self.samples.needs_counts()) {
             (flight.inquiry.has_info, self.audit.counts_at) = (true, view.now + COUNT_PERIOD);
-            flight.batch.push_words(&[b"INFO", b"keyspace"]);
+            flight.batch.push_words(&[b"INFO", b"keyspace", b"persistence"]);
         }
         if let Some(Check { step: Step::Answered(sample, _), .. }) = &self.audit.check
             && flight.applied.includes(&sample.taken)
@@ -248,7 +248,9 @@ impl Replica {
     pub(super) fn complete_inquiry(&mut self, flight: &mut Flight, replies: &mut Frames<'_>, cx: &mut Context) {
         let Inquiry { has_info, sample, lookups } = std::mem::take(&mut flight.inquiry);
         if has_info {
-            (self.audit.counts, self.audit.is_stale) = (KeyCounts::read(replies.take_one(), cx), false);
+            let info = replies.take_one();
+            (self.audit.counts, self.audit.is_stale) = (KeyCounts::read(info, cx), false);
+            self.archive.on_info(info, self.store.floor());
         }
         if let Some(sample) = sample {
             let own: Vec<Option<i64>> = sample.keys.iter().map(|_| integer(replies.take_one())).collect();

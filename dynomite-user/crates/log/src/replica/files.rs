@@ -2,8 +2,10 @@
 
 use super::Replica;
 use crate::context::Context;
+use crate::loss::Loss;
 use crate::position::Vector;
 use crate::record::{Record, Segment, State, header};
+use crate::version::Version;
 use crate::view::View;
 
 #[derive(Clone, Default)]
@@ -12,6 +14,10 @@ pub struct Files {
     saved: State,
     /// The bytes that were recorded since the current file began.
     bytes: usize,
+    /// `Store::bytes_appended` at that time.
+    appended: Option<usize>,
+    /// The last `Record::Loss`.
+    loss: (Loss, u64),
 }
 
 impl Replica {
@@ -41,6 +47,10 @@ impl Replica {
         {
             self.record_state(floor.clone(), cx);
         }
+        if cx.version >= Version::HISTORIES && self.files.loss != (self.loss, cx.accepted_micros) {
+            self.files.loss = (self.loss, cx.accepted_micros);
+            cx.record(&Record::Loss(self.loss, cx.accepted_micros));
+        }
         self.files.bytes += cx.out.records.bytes();
         // A file begins with the dirty keys, which must stay a small part of it.
         if self.files.bytes > cx.bytes_max / 16 + 256 * self.dirty.len() {
@@ -48,7 +58,8 @@ impl Replica {
         }
     }
 
-    pub(super) fn record_state(&mut self, floor: Vector, cx: &mut Context) {
+    pub(super) fn record_state(&mut self, mut floor: Vector, cx: &mut Context) {
+        floor.join(&self.files.saved.floor);
         self.files.saved = self.state(floor, cx);
         cx.record(&Record::State(Box::new(self.files.saved.clone())));
     }
@@ -60,17 +71,32 @@ impl Replica {
 
     /// The first file of a shard has all entries.
     pub(super) fn begin_file(&mut self, is_first: bool, cx: &mut Context) {
-        let floor = self.store.floor().clone();
-        self.files = Files { saved: self.state(floor.clone(), cx), bytes: 0 };
+        let (mut floor, appended) = (self.store.floor().clone(), self.store.bytes_appended());
+        if is_first {
+            self.archive.forget_files();
+        } else {
+            // The log may have taken entries back from files that a start does not read.
+            floor.join(&self.files.saved.floor);
+        }
+        let bytes = self.files.bytes.max(self.files.appended.map_or(0, |before| appended.wrapping_sub(before)));
+        let logged = if is_first { &floor } else { self.store.logged() }.clone();
+        let files_kept = self.archive.begin_file(bytes, logged, &floor, cx);
+        let loss = (self.loss, cx.accepted_micros);
+        self.files = Files { saved: self.state(floor.clone(), cx), bytes: 0, appended: Some(appended), loss };
         let first =
             [Record::Begin, Record::State(Box::new(self.files.saved.clone())), Record::Applied(self.applied.clone())];
-        let parent = Some(Record::Parent(self.identity.parent().clone())).filter(|record| record.since() <= cx.version);
+        let newer = [
+            Record::Parent(self.identity.parent().clone()),
+            Record::Files(self.archive.files().to_vec()),
+            Record::Loss(loss.0, loss.1),
+        ];
+        let newer = newer.into_iter().filter(|record| record.since() <= cx.version);
         let entries = is_first.then(|| self.store.beyond(&floor)).into_iter().flatten().cloned().map(Record::Entry);
         let proposed = self.election.proposed().iter().cloned().map(Record::Proposed);
-        let records = first.into_iter().chain(parent).chain(self.delivery.records()).chain(entries).chain(proposed);
+        let records = first.into_iter().chain(newer).chain(self.delivery.records()).chain(entries).chain(proposed);
         let mut start = header(cx.version);
         records.chain(self.dirty.records()).for_each(|record| record.encode(&mut start));
-        cx.out.segment = Some(Segment { start, logged: self.store.logged().clone(), floor });
+        cx.out.segment = Some(Segment { start, logged: self.store.logged().clone(), floor, files_kept });
     }
 
     pub fn close(&mut self, is_synced: bool, cx: &mut Context) {

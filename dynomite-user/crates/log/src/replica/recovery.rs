@@ -21,6 +21,7 @@ use dynomite_protocol::resp::encode;
 use dynomite_ring::TokenSet;
 
 use super::Replica;
+use super::archive::Archive;
 use super::delivery::Delivery;
 use super::execute::written_keys;
 use crate::batch::Frames;
@@ -42,7 +43,7 @@ use crate::rules::Rule;
 use crate::view::View;
 
 /// The first commands of a connection, without the two for each served database.
-const QUESTIONS: usize = 8;
+const QUESTIONS: usize = 9;
 
 impl Replica {
     pub fn open(recovered: Recovered, cx: &mut Context) -> Replica {
@@ -74,6 +75,8 @@ impl Replica {
             delivery: Delivery::recover(delivered),
             checkpoints: Default::default(),
             files: Default::default(),
+            archive: Archive::recover(recovered.files),
+            loss: recovered.loss,
             applied,
             speculation: Default::default(),
             held: Default::default(),
@@ -138,7 +141,8 @@ impl Replica {
             &[b"HGET", positions.as_bytes(), written],
             &[b"LRANGE", recorded.as_bytes(), b"1", b"-1"],
             &[b"PEXPIRETIME", positions.as_bytes()],
-            &[b"INFO", b"memory", b"keyspace"],
+            &[b"INFO", b"memory", b"keyspace", b"persistence"],
+            &[b"CONFIG", b"GET", b"save"],
         ];
         questions.iter().for_each(|words| encode::command(words, &mut cx.out.to_datastore));
         // The first database stays selected.
@@ -157,19 +161,22 @@ impl Replica {
     pub(super) fn on_greeting(&mut self, inbox: &[u8], cx: &mut Context) -> usize {
         let count = QUESTIONS + 2 * usize::from(cx.settings.databases.count);
         let replies: Vec<&[u8]> = Frames(inbox).take(count).collect();
-        // The datastore may deny INFO.
-        if let Some(at) = (0..replies.len()).find(|at| *at != QUESTIONS - 1 && replies[*at].starts_with(b"-")) {
+        // The datastore may deny INFO and CONFIG.
+        let is_optional = |at: usize| (QUESTIONS - 2..QUESTIONS).contains(&at);
+        if let Some(at) = (0..replies.len()).find(|at| !is_optional(*at) && replies[*at].starts_with(b"-")) {
             self.refuse_connection(if at == 6 { " (the log needs Redis 7.0 or later)" } else { "" }, replies[at], cx);
             cx.out.closes_datastore = true;
             return inbox.len();
         }
-        let Some(&[_, _, _, position, written, recorded, _, info, ref sizes @ ..]) = replies.get(..count) else {
+        let Some(&[_, _, _, position, written, recorded, _, info, config, ref sizes @ ..]) = replies.get(..count)
+        else {
             return 0;
         };
         let is_first_answer = !self.session.has_answered();
         self.markers.on_read(Value::of(position).text());
         self.eviction.read_policy(info);
         self.audit.on_greeting(info, cx);
+        self.archive.on_greeting(info, config, self.store.floor());
         self.session.on_greeted(cx.random.u64(1..));
         self.libraries.invalidate();
         self.listing.take();

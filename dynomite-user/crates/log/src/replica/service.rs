@@ -76,6 +76,7 @@ impl Replica {
                 set_aside,
                 clock: None,
                 keys: self.audit.counts(),
+                loss: self.loss(view),
             },
         }
     }
@@ -102,6 +103,7 @@ impl Replica {
             has_wrong_clock: view.clocks.is_wrong(),
             has_foreign_keys: matches!(self.phase.stage(), Stage::Foreign),
             diverged_from: self.diverged_from(view),
+            loss: self.loss(view),
             unapplied: self.store.logged().beyond(&self.applied),
             keys_in_doubt: self.dirty.len(),
             keys_refused: self.dirty.refused().len(),

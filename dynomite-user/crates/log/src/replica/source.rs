@@ -34,6 +34,8 @@ const BEST_TIME: Duration = HEARD_FOR;
 /// How the history of the datastore relates to that of the complete replicas.
 enum Verdict {
     Included,
+    /// The same, apart from its last own entry, which cannot be merged any more.
+    LosesLastEntry,
     /// The datastore has its own last writes in addition, and the log has everything else.
     Mergeable(Unlogged),
     /// The datastore has other writes in addition, and the log has everything else.
@@ -110,8 +112,10 @@ impl Replica {
             }
             return;
         };
-        let unlogged = match self.judge(cx) {
-            Verdict::Included => None,
+        let verdict = self.judge(cx);
+        let loses_entry = matches!(verdict, Verdict::LosesLastEntry);
+        let unlogged = match verdict {
+            Verdict::Included | Verdict::LosesLastEntry => None,
             Verdict::Mergeable(unlogged) => Some(unlogged),
             Verdict::Ahead => {
                 self.go_on_seeking(true, cx);
@@ -128,6 +132,9 @@ impl Replica {
         if cx.members.is_owner(cx.id) {
             self.identity.keep_plain_keys(self.may_have_plain_keys(cx));
             self.begin_rebuild(source, applied, unlogged, cx);
+        }
+        if loses_entry && self.phase.is_rebuilding() {
+            self.report_loss(1, "only this datastore had them, and it has missed more than the other logs hold", cx);
         }
     }
 
@@ -183,7 +190,7 @@ impl Replica {
             () if self.is_of_another_cluster(marker, view) => Verdict::Diverged(marker.reached()),
             // A process sends an entry before it replies, so this one was lost with its process before any client learned of it,
             // unless the node was cut off.
-            () if has_gap && is_one_batch => Verdict::Included,
+            () if has_gap && is_one_batch => Verdict::LosesLastEntry,
             () if has_gap || !is_sound && keys.is_none() => Verdict::Diverged(marker.reached()),
             () if are_own => Verdict::Mergeable(Unlogged { entries: lost, keys }),
             () => Verdict::Ahead,
@@ -218,7 +225,7 @@ impl Replica {
     pub(super) fn withholds_vote(&self, candidate: Option<(NodeId, (Term, u64))>, view: &View) -> bool {
         let is_ahead = || {
             view.sources().next().is_some()
-                && !matches!(self.judge(view), Verdict::Included)
+                && !matches!(self.judge(view), Verdict::Included | Verdict::LosesLastEntry)
                 && !candidate.is_some_and(|candidate| self.is_proposed_by(candidate, view))
         };
         matches!(self.phase.stage(), Stage::Seeking(_))
@@ -287,6 +294,7 @@ impl Replica {
         } else {
             let keys = self.phase.survey().keys;
             tracing::warn!("no replica is complete, so the others are rebuilt from the {keys} keys of this datastore");
+            self.report_gap(cx);
             self.become_source(Vector::default(), unheard, cx);
         }
     }

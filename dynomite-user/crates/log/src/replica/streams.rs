@@ -171,6 +171,7 @@ impl Replica {
         if cx.members.group().any(|id| id == from) {
             self.election.on_vote_elsewhere(report.voted);
         }
+        self.loss = self.loss.max(report.history.loss);
         // The newest entries are probably on their way.
         if !self.store.logged().includes(&before.unwrap_or(report).logged) && !self.streams.ahead.contains(&from) {
             self.streams.ahead.push(from);

@@ -40,6 +40,13 @@ impl Writer {
         self.datastore = Datastore::default();
     }
 
+    /// Takes the files that `Output::older_files` has asked for.
+    pub fn on_older_files(&mut self, shard: u64, files: &Recovered) {
+        if let Some(Shard { replica: Some(replica), cx, .. }) = self.woken(shard) {
+            replica.on_older_files(files, cx);
+        }
+    }
+
     /// Returns how many batches were sent on this connection, and how many of them are answered.
     pub fn batches(&self) -> (u64, u64) {
         (self.datastore.answered + self.datastore.awaited.len() as u64, self.datastore.answered)
@@ -124,8 +131,8 @@ impl Writer {
             self.set_all(|view| view.settings = settings.clone());
         }
         let pairs = texts.as_chunks::<2>().0.iter();
-        let mut markers: Vec<(TokenSet, bool)> =
-            pairs.filter_map(|[field, marker]| Some((tokens_of_field(field)?, !marker.is_empty()))).collect();
+        let mut markers: Vec<(TokenSet, &[u8])> =
+            pairs.filter_map(|[field, marker]| Some((tokens_of_field(field)?, *marker))).collect();
         markers.sort_by_key(|(tokens, _)| (tokens.size(), tokens.id()));
         if self.cx.is_open {
             self.connect_replicas(&markers);
@@ -133,9 +140,9 @@ impl Writer {
         Some(replies.iter().map(|reply| reply.len()).sum())
     }
 
-    /// `markers` has the tokens of each marker, the smallest first, and false if their keys were deleted. A marker counts for those
+    /// `markers` has the tokens of each marker, the smallest first. It is empty if their keys were deleted. A marker counts for those
     /// of its tokens that have no smaller one: a part of a shard writes its own marker with its first batch.
-    fn connect_replicas(&mut self, markers: &[(TokenSet, bool)]) {
+    fn connect_replicas(&mut self, markers: &[(TokenSet, &[u8])]) {
         for (tokens, _) in markers {
             self.cover(tokens);
         }
@@ -145,11 +152,21 @@ impl Writer {
         let marker_of = |shard: &Shard| markers.iter().find(|(tokens, _)| tokens.includes(shard.tokens()));
         // A node without files may have keys that it no longer owns.
         self.each(|shard| {
-            if shard.replica.is_none() && marker_of(shard).is_some_and(|(_, has_keys)| *has_keys) {
+            if shard.replica.is_none() && marker_of(shard).is_some_and(|(_, marker)| !marker.is_empty()) {
                 shard.open(Recovered::default());
             }
         });
         self.share();
+        for (id, shard) in &mut self.shards {
+            let marker = marker_of(shard).map(|(_, marker)| *marker);
+            if shard.replica.as_mut().is_some_and(|replica| replica.is_down() && replica.asks_for_older_files(marker)) {
+                self.out.older_files.push(*id);
+            }
+        }
+        // The markers are asked for again, and the files come before that answer.
+        if !self.out.older_files.is_empty() {
+            return;
+        }
         self.each(|shard| {
             let tokens = marker_of(shard).map_or(shard.tokens(), |(tokens, _)| tokens).clone();
             let waiting = shard.replica.as_mut().filter(|replica| Replica::is_down(replica));

@@ -8,6 +8,7 @@ use dynomite_ring::TokenSet;
 use super::Writer;
 use crate::message::{Ending, Envelope, Message};
 use crate::position::NodeId;
+use crate::version::Version;
 
 #[derive(Default)]
 struct Link {
@@ -16,6 +17,8 @@ struct Link {
     /// How far the other end is with giving up the log, and what it has been told about this one.
     ending: Ending,
     told: Ending,
+    /// The last `Message::Accepted` that it has got.
+    accepted_micros: u64,
 }
 
 #[derive(Default)]
@@ -103,6 +106,7 @@ impl Writer {
             Message::Shard(ranges) => self.links.learn(TokenSet::new(ranges)),
             Message::Ending(ending) => self.links.links.entry(through).or_default().ending = ending,
             _ if !self.versions.understands(through) => {}
+            Message::Accepted(micros) => self.on_accepted(micros),
             _ if envelope.to == self.cx.id => {
                 self.deliver(through, Envelope { message: envelope.message.received(), ..envelope });
             }
@@ -151,6 +155,19 @@ impl Writer {
         }
         if !first.is_empty() {
             self.out.messages.splice(..0, first);
+        }
+    }
+
+    pub(super) fn tell_acceptance(&mut self) {
+        let micros = self.cx.accepted_micros;
+        if micros == 0 || self.cx.version < Version::HISTORIES {
+            return;
+        }
+        for (id, link) in &mut self.links.links {
+            if link.accepted_micros < micros && self.versions.understands(*id) {
+                link.accepted_micros = micros;
+                self.out.messages.push((*id, self.cx.envelope(*id, Message::Accepted(micros))));
+            }
         }
     }
 

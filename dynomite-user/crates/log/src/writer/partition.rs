@@ -38,6 +38,7 @@ impl Writer {
         files.sort_by_key(|one| one.tokens().size());
         files.iter().for_each(|one| self.versions.adopt(one.version));
         self.follow_version();
+        files.iter().for_each(|one| self.on_accepted(one.accepted_micros));
         for one in &files {
             self.divide_by(one.tokens());
             self.cover(one.tokens());

@@ -1,0 +1,38 @@
+//! Finds the writes that are lost when a datastore becomes the source of all others, and reports them as a `Loss`.
+
+use super::Replica;
+use crate::context::Context;
+use crate::history;
+use crate::loss::Loss;
+use crate::marker::Marker;
+use crate::position::GENERATION;
+use crate::view::View;
+
+impl Replica {
+    /// Returns the loss that no operator has accepted.
+    pub fn loss(&self, view: &View) -> Loss {
+        self.loss.unless_accepted(view.accepted_micros)
+    }
+
+    /// No replica is complete, and this datastore is the best one. It may lack entries that the logs have dropped.
+    pub(super) fn report_gap(&mut self, cx: &mut Context) {
+        let survey = self.phase.survey();
+        let mut dropped = self.store.floor().clone();
+        cx.reachable().for_each(|(_, report)| dropped.join(&history::beyond(&report.floor, self.store.logged())));
+        let had = survey.marker.as_ref().map_or_else(|| survey.unmarked.clone(), Marker::reached);
+        // A generation stands for all keys from before the log.
+        let count = |(origin, last): (_, u64)| if origin == GENERATION { 1 } else { last - had.get(origin) };
+        let entries: u64 = history::beyond(&dropped, &had).iter().map(count).fold(0, u64::saturating_add);
+        let lacks_keys = survey.marker.as_ref().is_some_and(|marker| !marker.is_whole);
+        if entries > 0 || lacks_keys {
+            self.report_loss(entries.max(1), "no datastore has them, and the logs have dropped them", cx);
+        }
+    }
+
+    pub(super) fn report_loss(&mut self, entries: u64, why: &str, cx: &mut Context) {
+        tracing::error!(
+            "the writes of {entries} entries are lost, because {why}; restore a backup, or run `dynomite admin accept-loss`"
+        );
+        self.loss.add(entries, cx.wall_micros, cx.accepted_micros);
+    }
+}

@@ -1,0 +1,176 @@
+//! All datastores go back to their RDB files: the log restores the writes since then, or reports their loss.
+
+use dynomite_log::rules::Rule;
+
+use crate::datastore::Datastore;
+use crate::histories::{QUORUM, cluster, isolate, overflow, status, values, with_and_without};
+use crate::shards::{HALF, ask, keys, start};
+use crate::world::World;
+
+/// Returns three racks whose datastores have save points.
+fn saving_cluster() -> World {
+    let mut world = cluster(&[3], false);
+    for at in 0..3 {
+        world.nodes[at].datastore.saved_at = Some(0);
+        world.disconnect(at);
+    }
+    world.run(1000);
+    world
+}
+
+fn save(world: &mut World, at: usize) -> Datastore {
+    world.nodes[at].datastore.saved_at = Some(world.now);
+    world.nodes[at].datastore.save()
+}
+
+/// Each round adds 2 to the counter `n`, and about 40 KB to the log.
+fn write(world: &mut World, rounds: usize) {
+    for round in 0..rounds {
+        assert!(ask(world, round % 3, 5, &format!("INCR n;SET filler {}", "x".repeat(40_000))).ends_with("+OK\r\n"));
+        assert!(ask(world, 0, 6, &format!("{QUORUM};INCR n")).starts_with("+OK\r\n:"));
+    }
+}
+
+/// Only the datastores restart, unless the hosts lose their power.
+fn restart(world: &mut World, saves: Vec<Datastore>, loses_power: bool) {
+    world.run(1100);
+    for (at, saved) in saves.into_iter().enumerate() {
+        if loses_power {
+            world.kill(at, false);
+            world.lose_files(at, true);
+        }
+        world.disconnect(at);
+        world.nodes[at].datastore = saved;
+    }
+    (0..world.nodes.len()).for_each(|at| world.start(at));
+    keys(world);
+}
+
+fn has_loss(world: &World) -> Vec<bool> {
+    world.members().into_iter().map(|at| status(world, at).loss.entries > 0).collect()
+}
+
+fn accept(world: &mut World, at: usize) {
+    world.nodes[at].writer.as_mut().unwrap().accept_losses();
+    world.nodes[at].has_news = true;
+    world.run(500);
+}
+
+#[test]
+fn the_files_restore_every_write_since_the_last_save() {
+    for (loses_power, has_saved) in [(true, true), (false, true), (true, false)] {
+        let case = || {
+            let mut world = saving_cluster();
+            let mut saves = vec![world.nodes[0].datastore.save(); 3];
+            saves.iter_mut().for_each(|one| one.flush(None));
+            for (at, saved) in saves.iter_mut().enumerate() {
+                write(&mut world, 2);
+                if has_saved {
+                    *saved = save(&mut world, at);
+                }
+            }
+            write(&mut world, 5);
+            // The knowledge of the files outlives the process.
+            world.kill(2, true);
+            world.start(2);
+            world.run(2000);
+            write(&mut world, 5);
+            restart(&mut world, saves, loses_power);
+            (values(&mut world, "n") == ["32"; 3], has_loss(&world))
+        };
+        let expected = [(true, vec![false; 3]), (false, vec![true; 3])];
+        assert_eq!(with_and_without(Rule::Archive, case), expected, "{loses_power} {has_saved}");
+    }
+}
+
+#[test]
+fn the_files_serve_a_second_restart_from_the_same_save() {
+    let mut world = saving_cluster();
+    let saves: Vec<_> = (0..3).map(|at| save(&mut world, at)).collect();
+    write(&mut world, 12);
+    restart(&mut world, saves.clone(), false);
+    write(&mut world, 3);
+    restart(&mut world, saves, true);
+    assert_eq!((values(&mut world, "n"), has_loss(&world)), (vec!["30".to_owned(); 3], vec![false; 3]));
+}
+
+#[test]
+fn files_are_kept_only_for_a_save_and_within_the_limit() {
+    let mut world = saving_cluster();
+    world.nodes[2].datastore.saved_at = None;
+    world.disconnect(2);
+    for _ in 0..20 {
+        write(&mut world, 2);
+        save(&mut world, 1);
+    }
+    let kilobytes = [0, 1, 2].map(|at| world.nodes[at].files.bytes() >> 10);
+    assert!((700..1024).contains(&kilobytes[0]) && kilobytes[1] < 500 && kilobytes[2] < 400, "{kilobytes:?}");
+    let first = status(&world, 0);
+    assert!(first.bytes < 250 << 10 && !first.is_full && first.counts.entries_overflowed == 0, "{first:?}");
+}
+
+#[test]
+fn a_loss_is_reported_through_restarts_until_an_operator_accepts_it() {
+    let mut world = saving_cluster();
+    write(&mut world, 1);
+    let saves: Vec<_> = (0..3).map(|at| save(&mut world, at)).collect();
+    write(&mut world, 30);
+    restart(&mut world, saves, true);
+    assert_eq!(ask(&mut world, 1, 1, &format!("{QUORUM};INCR m")), "+OK\r\n:1\r\n");
+    for is_reported in [true, false] {
+        (0..3).for_each(|at| world.kill(at, true));
+        (0..3).for_each(|at| world.start(at));
+        world.run(3000);
+        assert_eq!(has_loss(&world), [is_reported; 3]);
+        world.kill(2, true);
+        accept(&mut world, 1);
+        world.start(2);
+        world.run(1000);
+        assert_eq!(has_loss(&world), [false; 3]);
+    }
+    write(&mut world, 8);
+    restart(&mut world, vec![Datastore::default(); 3], false);
+    assert_eq!(has_loss(&world), [true; 3]);
+}
+
+#[test]
+fn one_acceptance_reaches_the_replicas_of_all_shards() {
+    let mut world = start(&[&[0, HALF], &[0, HALF], &[0, HALF]]);
+    crate::shards::fill(&mut world);
+    world.run(4000);
+    world.members().into_iter().for_each(|at| world.empty_datastore(at));
+    assert_eq!((keys(&mut world).len(), has_loss(&world)), (0, vec![true; 6]));
+    accept(&mut world, 0);
+    assert_eq!(has_loss(&world), [false; 6]);
+}
+
+#[test]
+fn no_loss_is_reported_while_one_datastore_has_the_writes() {
+    type Event = fn(&mut World, usize);
+    let events: [Event; 3] = [
+        |world, at| world.flush_datastore(at, Some(15)),
+        |world, at| (at > 0).then_some(at).into_iter().for_each(|at| world.empty_datastore(at)),
+        |world, at| world.kill(at, true),
+    ];
+    for (number, event) in events.into_iter().enumerate() {
+        let mut world = cluster(&[3], true);
+        write(&mut world, 2);
+        world.run(4000);
+        (0..3).for_each(|at| event(&mut world, at));
+        (0..3).for_each(|at| world.start(at));
+        assert_eq!((keys(&mut world).len(), has_loss(&world)), (2, vec![false; 3]), "event {number}");
+    }
+}
+
+#[test]
+fn the_last_write_that_a_rebuild_after_an_overflow_drops_is_reported() {
+    let mut world = cluster(&[3], true);
+    isolate(&mut world, 2);
+    assert_eq!(ask(&mut world, 2, 2, "SET own 1"), "+OK\r\n");
+    world.kill(2, true);
+    overflow(&mut world, 0);
+    world.cuts.clear();
+    world.start(2);
+    assert_eq!((keys(&mut world), has_loss(&world)), (vec!["filler".to_owned()], vec![true; 3]));
+    assert_eq!(status(&world, 0).loss.entries, 1);
+}
