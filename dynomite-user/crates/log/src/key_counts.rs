@@ -3,11 +3,12 @@
 //! A count proves nothing: it includes expired keys, those of other shards and those of other programs, and it is up to a second
 //! old. So it only says when a sample is worth its cost, and `replica::audit` decides by the sample.
 
+use dynomite_protocol::Databases;
 use dynomite_protocol::resp::info_fields::keyspace_with_deadlines;
+use dynomite_ring::TokenSet;
 use serde::{Deserialize, Serialize};
 
 use crate::position::NodeId;
-use crate::view::View;
 
 /// A replica that lacks fewer keys is left to `admin repair`, so that a few direct writes to a datastore start no rebuild.
 pub const MISSING_MIN: u64 = 10;
@@ -24,14 +25,14 @@ pub struct KeyCounts([u64; 2]);
 
 impl KeyCounts {
     /// Reads the reply to `INFO keyspace`. `None`: the datastore has denied it.
-    pub fn read(reply: &[u8], view: &View) -> Option<KeyCounts> {
+    pub fn read(reply: &[u8], databases: Databases, owned: &TokenSet) -> Option<KeyCounts> {
         let (info, mut sums) = (String::from_utf8_lossy(reply), [0_u128; 2]);
         for (number, keys, with_deadline) in keyspace_with_deadlines(&info) {
-            if view.settings.databases.of_datastore(number).is_some() {
+            if databases.of_datastore(number).is_some() {
                 sums = [sums[0] + u128::from(keys), sums[1] + u128::from(with_deadline)];
             }
         }
-        let scale = |sum: u128| (sum << 32).checked_div(view.ring.own.size().into()).unwrap_or(0);
+        let scale = |sum: u128| (sum << 32).checked_div(owned.size().into()).unwrap_or(0);
         info.contains("# Keyspace").then(|| KeyCounts(sums.map(|sum| scale(sum).try_into().unwrap_or(u64::MAX))))
     }
 

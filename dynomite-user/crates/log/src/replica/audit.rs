@@ -107,7 +107,8 @@ impl Audit {
     pub fn on_greeting(&mut self, info: &[u8], view: &View) {
         (self.new_until, self.check) = (view.now + NEW_FOR, None);
         self.classes.iter_mut().for_each(|class| class.checks_at = Default::default());
-        (self.counts, self.counts_at) = (KeyCounts::read(info, view), view.now + COUNT_PERIOD);
+        (self.counts, self.counts_at) =
+            (KeyCounts::read(info, view.settings.databases, &view.ring.own), view.now + COUNT_PERIOD);
     }
 
     pub fn hold_scan(&mut self, from: NodeId, scan: Message, now: Moment) {
@@ -249,7 +250,8 @@ impl Replica {
         let Inquiry { has_info, sample, lookups } = std::mem::take(&mut flight.inquiry);
         if has_info {
             let info = replies.take_one();
-            (self.audit.counts, self.audit.is_stale) = (KeyCounts::read(info, cx), false);
+            (self.audit.counts, self.audit.is_stale) =
+                (KeyCounts::read(info, cx.settings.databases, &cx.ring.own), false);
             self.archive.on_info(info, self.store.floor());
         }
         if let Some(sample) = sample {
