@@ -50,8 +50,22 @@ impl Losses {
     }
 
     pub fn record(&mut self, node: usize, lost: Lost, world: &World) {
+        self.add(node, lost, world.now, world);
+    }
+
+    /// A node that was removed is no replica until all others know that it is back.
+    pub fn record_removal(&mut self, node: usize, lost: Lost, world: &World) {
+        self.add(
+            node,
+            lost,
+            world.nodes.iter().filter_map(|node| node.place.learns_at).fold(world.now, u64::max),
+            world,
+        );
+    }
+
+    fn add(&mut self, node: usize, lost: Lost, at: u64, world: &World) {
         let place = &world.nodes[node].place;
-        let loss = Loss { at: world.now, datacenter: place.datacenter, rack: place.rack, lost };
+        let loss = Loss { at, datacenter: place.datacenter, rack: place.rack, lost };
         self.episodes.last_mut().expect("a loss is part of an episode").losses.push(loss);
     }
 

@@ -320,9 +320,9 @@ impl Run {
         }
         for at in 0..self.world.nodes.len() {
             if self.world.nodes[at].place.is_removed {
-                self.losses.record(at, Fault::RemoveRunning.loss().unwrap_or_default(), &self.world);
                 self.timeline.on_ring_change();
                 self.world.end_removal(at);
+                self.losses.record_removal(at, Fault::RemoveRunning.loss().unwrap_or_default(), &self.world);
             }
             self.inject(Fault::Start, at, settled);
         }

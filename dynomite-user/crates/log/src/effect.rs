@@ -171,6 +171,10 @@ impl Effect {
         matches!(self.head.kind, Kind::Overwrite | Kind::Deadline | Kind::Flush)
     }
 
+    pub fn is_named(&self, name: &str) -> bool {
+        Arguments::of(&self.command).next().is_some_and(|own| own.eq_ignore_ascii_case(name.as_bytes()))
+    }
+
     pub fn is_deletion(&self) -> bool {
         self.command.starts_with(b"*2\r\n$3\r\nDEL\r\n")
     }

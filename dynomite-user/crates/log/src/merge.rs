@@ -36,8 +36,8 @@ pub struct History {
 struct Changes {
     /// The last stamp of each `Class`.
     latest: [Stamp; 7],
-    /// For each field or member the last stamps of an overwrite and of an increment.
-    elements: HashMap<Bytes, [Stamp; 2]>,
+    /// For each field or member the last stamp of each `Slot`.
+    elements: HashMap<Bytes, [Stamp; 4]>,
     effects: Vec<(Stamp, Effect)>,
     trims: trims::Trims,
 }
@@ -65,6 +65,25 @@ fn class_of(kind: Kind) -> Class {
         Kind::Other | Kind::Overwrite | Kind::Image | Kind::Flush | Kind::Message | Kind::FieldProbe | Kind::Select => {
             Class::Other
         }
+    }
+}
+
+/// The writes of an element. Concurrent writes may give a key different types, whose elements have nothing in common.
+#[derive(Clone, Copy)]
+enum Slot {
+    FieldIncrement,
+    Field,
+    Member,
+    Score,
+}
+
+/// Returns the writes that overwrite the elements of an effect.
+fn overwriters_of(effect: &Effect) -> Slot {
+    match class_of(effect.head.kind) {
+        Class::Hash => Slot::Field,
+        Class::Set => Slot::Member,
+        Class::Other if effect.is_named("hincrbyfloat") => Slot::Field,
+        _ => Slot::Score,
     }
 }
 
@@ -127,9 +146,10 @@ impl History {
                 let changes = self.changes.get_or_insert_default();
                 let latest = &mut changes.latest[class_of(kind) as usize];
                 *latest = stamp.max(*latest);
-                for element in effect.elements().filter(|_| kind != Kind::Other) {
+                for element in Some(effect).filter(|_| kind != Kind::Other).into_iter().flat_map(Effect::elements) {
                     let stamps = changes.elements.entry(effect.command.slice_ref(element)).or_default();
-                    let last = &mut stamps[usize::from(kind == Kind::HashAdd)];
+                    let slot = if kind == Kind::HashAdd { Slot::FieldIncrement } else { overwriters_of(effect) };
+                    let last = &mut stamps[slot as usize];
                     *last = stamp.max(*last);
                 }
                 changes.trims.add(entry, effect);
@@ -197,16 +217,20 @@ impl History {
             merged.effects.push((effect, ending));
             return merged;
         };
-        let has_later =
-            |element: &[u8], at: usize| changes.elements.get(element).is_some_and(|stamps| stamps[at] > stamp);
-        let kept = effect.keeping(|element| !has_later(element, 0) || !Rule::Skip.holds());
+        let has_later = |element: &[u8], slot: Slot| {
+            changes.elements.get(element).is_some_and(|stamps| stamps[slot as usize] > stamp)
+        };
+        let overwriters = overwriters_of(&effect);
+        let kept = effect.keeping(|element| !has_later(element, overwriters) || !Rule::Skip.holds());
         let Some(effect) = kept.filter(|_| class != Class::Deadline) else { return merged };
         merged.effects.push((effect.clone(), ending));
         // A change of the functions overwrites a library or all of them, and has the same result when it is repeated.
         if effect.key == FUNCTIONS {
             merged.effects.extend(self.later(stamp, |later| Some(later.clone())).map(|(_, later)| (later, None)));
         }
-        if matches!(kind, Kind::HashPut | Kind::HashDelete) && effect.elements().any(|field| has_later(field, 1)) {
+        if matches!(kind, Kind::HashPut | Kind::HashDelete)
+            && effect.elements().any(|field| has_later(field, Slot::FieldIncrement))
+        {
             let is_overwritten = |field: &[u8]| effect.elements().any(|one| one == field);
             let redo = |later: &Effect| later.keeping(is_overwritten).filter(|_| later.head.kind == Kind::HashAdd);
             merged.effects.extend(self.later(stamp, redo).map(|(_, later)| (later, ending)));
@@ -352,15 +376,39 @@ mod tests {
     use super::*;
     use crate::effect::Head;
 
-    fn extension(origin: u64, deadline: &str) -> (Entry, Effect) {
-        let mut effects = Vec::new();
-        let words = [&b"HPEXPIREAT"[..], b"key", deadline.as_bytes(), b"FIELDS", b"1", b"field"];
-        Head { probe: -1, ..Head::of(Kind::Other) }.write_words(&words, &mut effects);
+    /// The entry's stamp is its origin's number.
+    fn write(origin: u64, kind: Kind, line: &str) -> (Entry, Effect) {
+        let (words, mut effects): (Vec<&[u8]>, _) = (line.split(' ').map(str::as_bytes).collect(), Vec::new());
+        Head { probe: -1, ..Head::of(kind) }.write_words(&words, &mut effects);
         let (seen, effects) = (Vector::default(), effects.into());
         let entry =
             Entry { origin: Origin(origin), number: 1, micros: origin, shard: 0, seen, decision: None, effects };
         let effect = entry.effects().next().unwrap();
         (entry, effect)
+    }
+
+    fn extension(origin: u64, deadline: &str) -> (Entry, Effect) {
+        write(origin, Kind::Other, &format!("HPEXPIREAT key {deadline} FIELDS 1 field"))
+    }
+
+    #[test]
+    fn only_a_later_write_of_the_same_type_overwrites_an_element() {
+        let (later, effect) = write(3, Kind::SortedPut, "ZADD key 1 a");
+        let mut history = History::default();
+        history.add(&later, &effect);
+        for (kind, line, is_executed) in [
+            (Kind::SortedDelete, "ZREM key a", false),
+            (Kind::Other, "ZINCRBY key 1 a", false),
+            (Kind::Other, "ZADD key GT CH 1 a", false),
+            (Kind::Other, "GEOADD key NX 1 2 a", false),
+            (Kind::Other, "ZINCRBY key 1 b", true),
+            (Kind::HashPut, "HSET key a 1", true),
+            (Kind::SetMember, "SADD key a", true),
+            (Kind::Other, "HINCRBYFLOAT key a 1", true),
+        ] {
+            let (late, effect) = write(2, kind, line);
+            assert_eq!(history.merge(&late, effect, 0).effects.len(), usize::from(is_executed), "{line}");
+        }
     }
 
     #[test]

@@ -7,7 +7,6 @@ use dynomite_protocol::resp::arguments::Arguments;
 
 use super::flight::Flight;
 use super::steps::Step;
-use crate::effect::forms::is_any;
 use crate::effect::streams::length_limit;
 use crate::effect::{ABSENT, Effect, Kind};
 use crate::merge::Ending;
@@ -38,12 +37,8 @@ struct Waiting {
     ending: Option<Ending>,
 }
 
-fn is_named(effect: &Effect, names: &[&str]) -> bool {
-    Arguments::of(&effect.command).next().is_some_and(|name| is_any(name, names))
-}
-
 fn is_trim(effect: &Effect) -> bool {
-    is_named(effect, &["xtrim"])
+    effect.is_named("xtrim")
 }
 
 /// Returns true if a trim removes all that an earlier one would.
@@ -83,8 +78,8 @@ impl Insertions {
                 run.remove(run.len() - 2);
             }
             run.push(effect.clone());
-        } else if is_named(effect, &["xack", "xclaim", "xdel"]) {
-            *has_deletion |= is_named(effect, &["xdel"]);
+        } else if ["xack", "xclaim", "xdel"].iter().any(|name| effect.is_named(name)) {
+            *has_deletion |= effect.is_named("xdel");
             behind.push(effect.clone());
         } else {
             return false;
