@@ -23,6 +23,7 @@ mod log_choice;
 mod log_convergence;
 mod log_digits;
 mod log_histories;
+mod log_losses;
 mod log_refusals;
 mod log_removals;
 mod log_rings;

@@ -1,0 +1,118 @@
+//! Datastores that lose keys: what the log restores, and what it reports.
+
+use dynomite_tests::resp::words;
+use dynomite_tests::site::run;
+use dynomite_tests::{Cluster, Datastore, Shape, Value, until};
+
+use super::log_choice::start;
+use super::status::admin;
+
+/// Returns a cluster that uses the newest version of the log.
+fn start_newest(shape: Shape) -> Option<Cluster> {
+    let cluster = start(shape.line("write_consistency: dc_quorum"))?;
+    until("the version is raised", || all(&cluster, "version") == all(&cluster, "version_max"));
+    Some(cluster)
+}
+
+fn all(cluster: &Cluster, name: &str) -> Vec<Option<u64>> {
+    let of = |info: String| serde_json::from_str::<serde_json::Value>(&info).ok()?["log"][name].as_u64();
+    cluster.members.iter().map(|one| one.node.try_stat("uptime").and_then(|_| of(one.node.get("/info")))).collect()
+}
+
+fn sizes(cluster: &Cluster) -> Vec<i64> {
+    cluster.datastores().iter_mut().map(|datastore| datastore.ask("DBSIZE").integer().unwrap_or(-1)).collect()
+}
+
+fn write(cluster: &Cluster, prefix: &str, count: usize, value: &str) {
+    let mut client = cluster.client(0);
+    client.send(&(0..count).flat_map(|key| words(&format!("SET {prefix}{key} {value}"))).collect::<Vec<u8>>());
+    (0..count).for_each(|_| assert_eq!(client.reply(), Value::ok()));
+    cluster.until_equal();
+}
+
+fn until_dropped(cluster: &Cluster) {
+    until("the memory has no entry", || all(cluster, "bytes") == [Some(0); 3]);
+}
+
+fn restart_datastores(cluster: &mut Cluster) {
+    cluster.members.iter_mut().filter_map(|member| member.datastore.as_mut()).for_each(Datastore::kill);
+    cluster.members.iter_mut().filter_map(|member| member.datastore.as_mut()).for_each(Datastore::restart);
+}
+
+#[test]
+fn a_flushed_datastore_gets_its_keys_back_and_check_warns() {
+    let Some(cluster) = start_newest(Shape::log(1, 3, 1)) else { return };
+    write(&cluster, "k", 1000, "1");
+    assert_eq!(cluster.datastores()[2].ask("FLUSHDB"), Value::ok());
+    until("the keys are back", || sizes(&cluster) == [1000; 3] && all(&cluster, "shortfalls") == [0, 0, 1].map(Some));
+    until("check warns", || {
+        let (code, report, _) = admin(cluster.members[0].place.host, "check");
+        code == Some(0) && report.contains("has lost most of its keys")
+    });
+}
+
+#[test]
+fn a_leader_that_has_evicted_everything_keeps_counters_and_locks() {
+    let Some(cluster) = start_newest(Shape::log(1, 3, 1)) else { return };
+    let mut client = cluster.client(0);
+    assert_eq!(client.ask("MSET n 100 lock first"), Value::ok());
+    cluster.until_equal();
+    let mut datastore = cluster.datastores().remove(cluster.until_led());
+    assert_eq!(datastore.ask("CONFIG SET maxmemory-policy allkeys-lru maxmemory 1"), Value::ok());
+    until("the keys are evicted", || datastore.ask("DBSIZE") == Value::Integer(0));
+    assert_eq!(datastore.ask("CONFIG SET maxmemory 0"), Value::ok());
+    assert_eq!(["INCR n", "SETNX lock second"].map(|line| client.ask(line)), [101, 0].map(Value::Integer));
+}
+
+#[test]
+fn the_files_restore_the_writes_since_the_last_save_after_all_processes_have_died() {
+    let directory = tempfile::tempdir().unwrap();
+    let shape = Shape::log(1, 3, 1).line("log_bytes_max: 2MB");
+    let Some(mut cluster) = start_newest(shape.line(&format!("hints_directory: {}", directory.path().display())))
+    else {
+        return;
+    };
+    write(&cluster, "old", 20, "1");
+    cluster.datastores().iter_mut().for_each(|datastore| assert_eq!(datastore.ask("SAVE"), Value::ok()));
+    // Each round fills a file, and the next one retires it.
+    for round in 0..3 {
+        write(&cluster, &format!("new{round}-"), 10, &"x".repeat(15_000));
+        until_dropped(&cluster);
+    }
+    until("a file is kept only for the save", || {
+        let found = std::process::Command::new("find").arg(directory.path()).args(["-name", "*.old"]).output();
+        !found.unwrap().stdout.is_empty()
+    });
+    cluster.members.iter_mut().for_each(|member| member.node.kill());
+    restart_datastores(&mut cluster);
+    until("the datastores have loaded their files", || sizes(&cluster) == [20; 3]);
+    cluster.members.iter_mut().for_each(|member| member.node.launch());
+    until("the nodes are ready", || all(&cluster, "ready") == [Some(1); 3]);
+    assert_eq!((sizes(&cluster), all(&cluster, "lost_entries")), (vec![50; 3], vec![Some(0); 3]));
+}
+
+#[test]
+fn lost_writes_are_a_problem_until_a_restore_or_an_acceptance() {
+    let Some(mut cluster) = start_newest(Shape::log(1, 3, 1)) else { return };
+    let (directory, file) = (tempfile::tempdir().unwrap(), cluster.members[0].node.write_configuration());
+    let (path, host) = (directory.path().display(), cluster.members[1].place.host);
+    let server = cluster.members[0].datastore.as_ref().unwrap().program().display().to_string();
+    write(&cluster, "k", 20, "1");
+    cluster
+        .datastores()
+        .iter_mut()
+        .for_each(|one| _ = one.ask("CONFIG SET repl-diskless-sync yes repl-diskless-sync-delay 0"));
+    run(&file, "admin check --wait", 0);
+    run(&file, &format!("backup {path}"), 0);
+    for (answer, size) in [(format!("restore {path} --server {server} --yes"), 20), ("admin accept-loss".into(), 0)] {
+        until_dropped(&cluster);
+        restart_datastores(&mut cluster);
+        until("the loss is the only problem", || {
+            let (code, report, _) = admin(host, "check --json");
+            let is_known = all(&cluster, "lost_entries").iter().all(|entries| *entries > Some(0));
+            is_known && code == Some(1) && report.contains("accept-loss") && report.matches("\"problem\"").count() == 1
+        });
+        run(&file, &answer, 0);
+        until("the cluster is healthy", || admin(host, "check").0 == Some(0) && sizes(&cluster) == [size; 3]);
+    }
+}
