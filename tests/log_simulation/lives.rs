@@ -33,31 +33,47 @@ fn every_counter_of_a_rate_limiter_expires() {
     assert_eq!(immortal_counters(&[3], [0, 1]), 0);
 }
 
-/// The same limiter as two commands. An increment in the other datacenter may fall between them, and arrive after the deadline.
-#[test]
-fn every_counter_expires_whose_deadline_is_a_second_command() {
-    let immortal = || {
-        let mut world = World::new(fastrand::Rng::with_seed(1), &[2, 2]);
-        world.run(4000);
-        // The key whose reply each of the four clients awaits.
-        let mut counting: [Option<u8>; 4] = [None; 4];
-        for step in 0..4400 {
-            world.run(1);
-            for (client, pending) in counting.iter_mut().enumerate() {
-                let (at, reply) = (client / 2 * 2, replies(&mut world, client));
-                if let Some(key) = pending.take_if(|_| !reply.is_empty()).filter(|_| reply == ":1\r\n") {
-                    world.send(at, client + 4, &words(&format!("PEXPIRE user{key} 40")));
-                }
-                if pending.is_none() && step % 12 == client && step < 4000 {
-                    let key = *pending.insert(world.random.u8(..10));
-                    world.send(at, client, &words(&format!("INCR user{key}")));
-                }
+/// The same limiter as two commands. With `is_cut`, the datacenters do not reach each other for two of the four seconds.
+fn immortal_counters_of_two_commands(seed: u64, is_cut: bool) -> Vec<String> {
+    let mut world = World::new(fastrand::Rng::with_seed(seed), &[2, 2]);
+    world.run(4000);
+    // The key whose reply each of the four clients awaits.
+    let mut counting: [Option<u8>; 4] = [None; 4];
+    for step in 0..4400 {
+        world.run(1);
+        match step {
+            1000 if is_cut => {
+                world.cuts.extend([(0, 2), (0, 3), (1, 2), (1, 3)].iter().flat_map(|(a, b)| [(*a, *b), (*b, *a)]))
+            }
+            3000 => world.cuts.clear(),
+            _ => {}
+        }
+        for (client, pending) in counting.iter_mut().enumerate() {
+            let (at, reply) = (client / 2 * 2, replies(&mut world, client));
+            if let Some(key) = pending.take_if(|_| !reply.is_empty()).filter(|_| reply == ":1\r\n") {
+                world.send(at, client + 4, &words(&format!("PEXPIRE user{key} 40")));
+            }
+            if pending.is_none() && step % 12 == client && step < 4000 {
+                let key = *pending.insert(world.random.u8(..10));
+                world.send(at, client, &words(&format!("INCR user{key}")));
             }
         }
-        keys(&mut world).len()
-    };
-    let [right, wrong] = with_and_without(Rule::Life, immortal);
-    assert!(right == 0 && wrong > 0, "{right} {wrong}");
+    }
+    keys(&mut world)
+}
+
+/// An increment in the other datacenter may fall between the two commands, and arrive after the deadline.
+#[test]
+fn every_counter_expires_whose_deadline_is_a_second_command() {
+    let [right, wrong] = with_and_without(Rule::Life, || immortal_counters_of_two_commands(1, false));
+    assert!(right.is_empty() && !wrong.is_empty(), "{right:?} {wrong:?}");
+}
+
+/// The deadlines of earlier lives arrive between the two commands.
+#[test]
+fn every_such_counter_expires_after_a_partition() {
+    let immortal = (0..10).map(|seed| (seed, immortal_counters_of_two_commands(seed, true)));
+    assert_eq!(immortal.filter(|(_, keys)| !keys.is_empty()).collect::<Vec<_>>(), []);
 }
 
 /// A key lives for two seconds. Node 2 is cut off and writes it in that time, and node 0 writes after its deadline.

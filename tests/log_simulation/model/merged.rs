@@ -37,6 +37,8 @@ struct Step<'a> {
     before: u64,
     /// A concurrent change of the deadline may have a later stamp.
     may_be_replaced: bool,
+    /// The changes of the deadline whose stamps are certainly later, as bits.
+    replaced_by: u64,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
@@ -194,6 +196,7 @@ impl<'a> Model<'a> {
                 found,
                 before: 0,
                 may_be_replaced: false,
+                replaced_by: 0,
             }));
         }
         for at in 0..steps.len() {
@@ -209,8 +212,13 @@ impl<'a> Model<'a> {
                 matches!(one.change, Change::Deadline(_))
                     && self.may_be_concurrent_and_later(one.request, later.request)
             };
+            let is_later = |(_, one): &(usize, &Step<'_>)| {
+                [one.change, later.change].iter().all(|change| matches!(change, Change::Deadline(_)))
+                    && self.has_lower_stamp(later.request, one.request)
+            };
             let before = steps.iter().enumerate().filter(precedes).map(|(number, _)| 1 << number).sum();
-            (steps[at].may_be_replaced, steps[at].before) = (steps.iter().any(replaces), before);
+            let replaced_by = steps.iter().enumerate().filter(is_later).map(|(number, _)| 1 << number).sum();
+            steps[at] = Step { before, replaced_by, may_be_replaced: steps.iter().any(replaces), ..steps[at] };
         }
         steps
     }
@@ -226,7 +234,10 @@ impl<'a> Model<'a> {
             && steps.iter().enumerate().any(|(at, step)| {
                 done & 1 << at == 0
                     && step.before & !done == 0
-                    && self.results(step, state).iter().any(|next| self.goes_on(steps, done | 1 << at, next, visited))
+                    && self
+                        .results(step, done, state)
+                        .iter()
+                        .any(|next| self.goes_on(steps, done | 1 << at, next, visited))
             })
     }
 
@@ -279,10 +290,13 @@ impl<'a> Model<'a> {
         if last.kind == Type::List { present.eq(due) } else { present.count() == due.count() }
     }
 
-    fn results(&self, step: &Step<'_>, state: &State) -> Vec<State> {
+    fn results(&self, step: &Step<'_>, done: u64, state: &State) -> Vec<State> {
         let (kind, update) = match step.change {
             Change::Overwrite(..) => return vec![state.ended(false).changed(step.change, step.request)],
             // The stamps alone order deadlines. A replica that has the later one first never applies this one.
+            Change::Deadline(_) if done & step.replaced_by != 0 => {
+                return state.key.deadline.map(|_| state.clone()).into_iter().collect();
+            }
             Change::Deadline(_) if step.may_be_replaced && state.key.deadline.is_some() => {
                 return vec![state.clone().changed(step.change, step.request), state.clone()];
             }

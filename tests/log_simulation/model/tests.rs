@@ -135,6 +135,12 @@ fn the_stamps_order_deadlines_whatever_the_order_of_the_pushes_is() {
         "11 one 20 25 RPUSH 3 -> 2",
     ];
     check(Conflicts, &lines, &["List 1 2 3 @600012", "List 2 3 1 @600012"], &["", "List 1 2 3"]);
+    let lines = [
+        "1 quorum 0 5 RPUSH 1; PEXPIRE 600000 -> 1; 1",
+        "11 quorum 10 15 RPUSH 2; PEXPIRE 800000 -> 1; 1",
+        "11 quorum 20 25 RPUSH 3 -> 2",
+    ];
+    check(Conflicts, &lines, &["List 2 3 1 @800012"], &["List 2 3 1 @600002", "List 3 2 1 @800012"]);
 }
 
 #[test]

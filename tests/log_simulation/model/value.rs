@@ -124,10 +124,10 @@ impl Update {
 
 impl Change {
     /// Returns true if the conflict rules order two concurrent changes by their stamps. Other changes count once, in some order.
+    /// A deadline that comes after one with a later stamp changes nothing.
     pub fn is_ordered_with(&self, other: &Change) -> bool {
         match (self, other) {
             (Change::Overwrite(..), _) | (_, Change::Overwrite(..)) => true,
-            (Change::Deadline(_), Change::Deadline(_)) => true,
             _ => self.element().is_some() && self.element() == other.element(),
         }
     }

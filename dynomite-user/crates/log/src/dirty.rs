@@ -328,13 +328,13 @@ impl DirtyKeys {
         }
     }
 
-    /// This replica writes a key, and has found this `probe`. Returns false if the effect must not carry the probe: a value that
-    /// is known to be wrong must not make other replicas doubt theirs. A deadline that the log has set is right all the same,
-    /// and the others need it to end the update's life.
-    pub fn on_own_write(&mut self, key: &[u8], probe: i64) -> bool {
+    /// This replica writes a key. Returns false if the effect must not carry its probe: a value that is known to be wrong must
+    /// not make other replicas doubt theirs. A key that may only have ended too early has its probe all the same, because the
+    /// others need it to find the update's life.
+    pub fn on_own_write(&mut self, key: &[u8]) -> bool {
         let Some(dirty) = self.keys.get_mut(key).filter(|dirty| dirty.is_wanted()) else { return true };
         dirty.is_written = true;
-        probe >= 0 && dirty.trouble == Trouble::Lacks && dirty.source.is_none() && !self.refused.contains(key)
+        dirty.trouble == Trouble::Lacks && dirty.source.is_none() && !self.refused.contains(key)
     }
 
     /// The datastore gets an effect of another replica.

@@ -200,6 +200,10 @@ impl History {
             merged.differs = true;
             return merged;
         }
+        if self.lives.is_stale(&effect) {
+            merged.lacks = true;
+            return merged;
+        }
         merged.lacks = self.lives.has_missed(&effect);
         let ending = self.lives.ending_of(entry, &effect);
         let class = class_of(kind);

@@ -133,10 +133,10 @@ impl Lives {
             Some(Change { stamp, deadline: Some(deadline), .. }) if stamp > entry.stamp() => {
                 Rule::Life.holds().then_some(Ending::Inherited(deadline))
             }
-            Some(last) => {
-                let deadline = last.deadline.filter(|_| !entry.effects().any(replaces));
-                Ending::after_change(update, entry.stamp(), deadline)
+            Some(last) if last.stamp < entry.stamp() && entry.effects().any(replaces) => {
+                found(update).map(Ending::Inherited)
             }
+            Some(last) => Ending::after_change(update, entry.stamp(), last.deadline),
         }
     }
 
@@ -156,10 +156,15 @@ impl Lives {
             && deadlines.any(|deadline| self.is_reborn(deadline) && !is_extended(deadline))
     }
 
-    /// Returns true if a change of the deadline leaves this replica without content that others have. Either an extension comes
-    /// after the key has expired here and was created again, or a deadline of an earlier life ends the present one.
+    /// Returns true for a deadline of an earlier life, which must not end the present one. The replica may have added the
+    /// updates of that life to the present one.
+    pub fn is_stale(&self, effect: &Effect) -> bool {
+        let deadline = effect.head.deadline.filter(|_| effect.head.kind == Kind::Deadline && Rule::Life.holds());
+        deadline.is_some_and(|deadline| self.is_reborn(deadline))
+    }
+
+    /// Returns true if an extension comes after the key has expired here and was created again.
     pub fn has_missed(&self, effect: &Effect) -> bool {
-        let mut deadlines = found(effect).into_iter().chain(effect.head.deadline.filter(|_| Rule::Life.holds()));
-        effect.head.kind == Kind::Deadline && deadlines.any(|deadline| self.is_reborn(deadline))
+        effect.head.kind == Kind::Deadline && found(effect).is_some_and(|deadline| self.is_reborn(deadline))
     }
 }
