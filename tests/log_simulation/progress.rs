@@ -89,8 +89,8 @@ pub struct Timeline {
     struck: u64,
     faulty_at: u64,
     has_settled: bool,
-    /// Since the cluster has last settled: the nodes that have had a dead link, and whether a log has overflowed.
-    cut: u64,
+    /// Since the cluster has last settled: the nodes that have reached no other log, and whether a log has overflowed.
+    alone: u64,
     has_overflowed: bool,
     overflowed: u64,
     /// The entries that each node had dropped at its limit when it was last observed.
@@ -121,6 +121,14 @@ impl Period {
         links.filter(|link| link & group & self.health.members == *link).fold(0, |all, link| all | link)
     }
 
+    /// Returns the nodes whose entries may reach no other log.
+    fn alone(&self) -> u64 {
+        let Health { members, down, silent, sick, .. } = self.health;
+        let working = members & !(down | silent | sick);
+        let is_alone = |node: &usize| nodes_of(working & !(1 << node)).all(|other| self.is_dead(*node, other));
+        nodes_of(members).filter(is_alone).map(|node| 1 << node).sum()
+    }
+
     fn is_calm(&self) -> bool {
         self.broken() == 0 && self.health.changes == 0 && self.cuts.is_empty() && self.struck == 0
     }
@@ -147,7 +155,7 @@ impl Timeline {
             struck: 0,
             faulty_at: 0,
             has_settled: false,
-            cut: 0,
+            alone: 0,
             has_overflowed: false,
             overflowed: 0,
             dropped: vec![0; world.nodes.len()],
@@ -171,7 +179,7 @@ impl Timeline {
     /// All nodes claim to be ready, so their earlier faults explain nothing any more. Several nodes that have lost their votes get
     /// them back only in an election, and their status does not show that.
     pub fn on_settled(&mut self) {
-        (self.changes, self.has_settled, self.cut, self.has_overflowed) = (0, true, 0, false);
+        (self.changes, self.has_settled, self.alone, self.has_overflowed) = (0, true, 0, false);
         if self.rebuilding.is_power_of_two() || self.faulty_at == 0 {
             self.rebuilding = 0;
         }
@@ -192,8 +200,8 @@ impl Timeline {
         self.rebuilding != 0
     }
 
-    pub fn has_been_cut(&self, node: usize) -> bool {
-        self.cut & 1 << node != 0
+    pub fn has_been_alone(&self, node: usize) -> bool {
+        self.alone & 1 << node != 0
     }
 
     /// Asks the writers which of them are being rebuilt since a log has overflowed.
@@ -245,7 +253,6 @@ impl Timeline {
         if last.is_some_and(|last| last.health == health && last.cuts == world.cuts && last.struck | self.struck == 0) {
             return;
         }
-        self.cut |= world.cuts.iter().fold(0, |all, (one, other)| all | 1 << one | 1 << other);
         let before = last.map_or(health, |last| last.health);
         let new_cuts = world.cuts.iter().filter(|cut| last.is_none_or(|last| !last.cuts.contains(cut)));
         let has_new_cut = new_cuts.clone().next().is_some();
@@ -260,6 +267,7 @@ impl Timeline {
         // The two ends of a dead link may reach each other through any datacenter.
         let struck_far = |datacenter: &&u64| has_new_cut || (killed | struck) & !**datacenter != 0;
         period.struck |= self.datacenters.iter().filter(struck_far).map(|one| period.cut_within(*one)).sum::<u64>();
+        self.alone |= period.alone();
         self.periods.push(period);
     }
 

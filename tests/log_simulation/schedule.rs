@@ -235,8 +235,8 @@ impl Run {
             // Each side needs writes that no log has any more.
             let has_had = |fault| self.injected.iter().any(|one| one.fault == fault);
             let has_gap = self.features.has(Feature::Overflow) || self.losses.has_lost_log_after_data();
-            // Only the lost log could tell a void decision from the writes that a node has taken while it was cut off.
-            let is_mixed = self.timeline.has_been_cut(at) && self.world.may_have_wrong_keys(at);
+            // Only the lost log could tell a void decision from the writes that a node has taken while it was alone.
+            let is_mixed = self.timeline.has_been_alone(at) && self.world.may_have_wrong_keys(at);
             let causes = self.losses.racks_of_episode() + usize::from(has_gap || is_mixed);
             if causes < 2 && !has_had(Fault::RemoveRunning) && !has_had(Fault::FlushMarker) {
                 return Err(self.stuck(&format!("node {at} has diverged, although its log has all that it lacks")));
