@@ -227,13 +227,17 @@ impl Run {
     }
 
     /// The operator rebuilds a node whose writes cannot be merged with those of the others. That loses what only this node has.
+    /// The manual asks for the same if a node has lost both its log and its marker, so that its keys count as foreign.
     fn give_up_diverged(&mut self) -> Result<(), Abort> {
         for at in self.world.members() {
-            if self.world.nodes[at].writer.as_ref().is_none_or(|writer| writer.status().diverged_from.is_empty()) {
+            let Some(status) = self.world.nodes[at].writer.as_ref().map(dynomite_log::Writer::status) else { continue };
+            let has_had = |fault| self.injected.iter().any(|one| one.fault == fault);
+            let is_foreign =
+                status.has_foreign_keys && has_had(Fault::FlushMarker) && self.losses.racks_of_episode() > 0;
+            if status.diverged_from.is_empty() && !is_foreign {
                 continue;
             }
             // Each side needs writes that no log has any more.
-            let has_had = |fault| self.injected.iter().any(|one| one.fault == fault);
             let has_gap = self.features.has(Feature::Overflow) || self.losses.has_lost_log_after_data();
             // Only the lost log could tell a void decision from the writes that a node has taken while it was alone.
             let is_mixed = self.timeline.has_been_alone(at) && self.world.may_have_wrong_keys(at);
