@@ -1,11 +1,12 @@
 //! The choice of the datastore from which the others are rebuilt.
 
+use dynomite_log::rules::Rule;
 use dynomite_log::{Settings, first_marker};
 use dynomite_ring::PeerId;
 use dynomite_tests::resp::{request, words};
 
 use crate::datastore::{OWN_DATABASE, Policy};
-use crate::histories::{QUORUM, cluster, isolate, status};
+use crate::histories::{QUORUM, cluster, isolate, status, with_and_without};
 use crate::shards::{ask, keys};
 use crate::world::World;
 
@@ -68,6 +69,32 @@ fn own_writes_beside_a_void_decision_are_set_aside_after_the_loss_of_their_log()
     assert!(has_diverged(&world) && world.may_have_wrong_keys(leader));
     assert!(!world.may_have_wrong_keys((leader + 1) % 3));
     assert_eq!(crate::histories::values(&mut world, "own")[leader], "2");
+}
+
+/// The leader is cut off with an open decision. The other two lose their logs, and with them the last writes of one of them.
+/// Returns true if the cluster recovers.
+fn recovers_without_two_logs() -> bool {
+    let mut world = cluster(&[3], true);
+    let leader = world.leader().unwrap();
+    let (author, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    isolate(&mut world, leader);
+    world.send(leader, 0, &[words(QUORUM), words("SET open 1")].concat());
+    for (number, line) in ["INCR n", "INCR n", "INCR n", "INCR n"].into_iter().enumerate() {
+        if number == 2 {
+            world.kill(other, true);
+        }
+        world.send(author, 1, &words(line));
+        world.run(30);
+    }
+    return_without_log(&mut world, author);
+    world.start(other);
+    world.run(5000);
+    world.is_settled(true) && crate::histories::values(&mut world, "n") == ["4"; 3]
+}
+
+#[test]
+fn a_vote_does_not_wait_for_a_merge_that_needs_a_leader() {
+    assert_eq!(with_and_without(Rule::Merging, recovers_without_two_logs), [true, false]);
 }
 
 /// A plain cluster changes to the log, and the only replica of one key is killed before a comparison has spread that key.

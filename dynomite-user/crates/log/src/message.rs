@@ -259,6 +259,8 @@ pub(crate) struct History {
     pub parent: Vector,
     /// The history of a datastore that is set aside.
     pub set_aside: Option<Vector>,
+    /// The replica's own entries that no log has, and whose writes its rebuild keeps.
+    pub merging: Vector,
     /// The shard sets it for each receiver. `None`: the report has the form of the oldest version.
     pub clock: Option<Reading>,
     pub keys: KeyCounts,

@@ -57,6 +57,8 @@ pub enum Rule {
     Witnesses,
     /// A replica's keys are replaced only from a source whose history includes its own.
     History,
+    /// A replica gives its vote if the writes that no log has are those which their author is merging.
+    Merging,
     /// A process continues the stream of an earlier one only if no replica has a later entry of it.
     FreshStream,
     /// A leader has the entries of other datacenters for which a client has waited, as far as its voters have them.

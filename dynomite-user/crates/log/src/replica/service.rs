@@ -74,6 +74,7 @@ impl Replica {
                 stream: self.stream.origin(),
                 parent: self.identity.parent().clone(),
                 set_aside,
+                merging: self.identity.unlogged().map(|unlogged| unlogged.entries.clone()).unwrap_or_default(),
                 clock: None,
                 keys: self.audit.counts(),
                 loss: self.loss(view),

@@ -235,13 +235,18 @@ impl Replica {
 
     /// Returns true if a candidate has proposed every decision that the datastore has in addition to the log. A follower commits
     /// before its leader does, so after the loss of its log such decisions are only proposals.
+    ///
+    /// The writes that another replica merges are no decisions. Its rebuild may need a leader, so the vote must not wait for it.
     fn is_proposed_by(&self, (candidate, (term, last)): (NodeId, (Term, u64)), view: &View) -> bool {
         self.phase.claim().zip(view.peers.last_report(candidate)).is_some_and(|(marker, report)| {
             let lost = history::beyond(&marker.reached(), self.store.logged());
             let lost = lost.filtered(|origin, _| marker.author.is_none_or(|author| author.stream != origin));
-            let is_proposed =
-                |(origin, number)| origin != GENERATION && report.logged.get(origin) > 0 && number <= last;
-            !lost.is_empty() && lost.iter().all(is_proposed) && marker.executed.is_none_or(|one| one.term <= term)
+            let is_merged = |origin, number| {
+                view.reachable().any(|(_, one)| one.history.merging.get(origin) >= number) && Rule::Merging.holds()
+            };
+            let is_proposed = |origin, number| origin != GENERATION && report.logged.get(origin) > 0 && number <= last;
+            let is_covered = |(origin, number)| is_merged(origin, number) || is_proposed(origin, number);
+            !lost.is_empty() && lost.iter().all(is_covered) && marker.executed.is_none_or(|one| one.term <= term)
         })
     }
 
