@@ -26,6 +26,7 @@ mod operators;
 pub(crate) mod peer_call;
 mod process;
 pub mod reload;
+mod removals_file;
 mod ring_file;
 mod signals;
 mod start;

@@ -36,6 +36,7 @@ mod order;
 mod partitions;
 mod peer_port;
 mod rejoin;
+mod removed;
 mod repair;
 mod replicas;
 mod replicas_that_fail;

@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
+use dynomite_state::fence::{HOW_TO_ADD, REMOVED};
+use dynomite_state::identity::WAS_REMOVED;
+
 use super::api::{self, Finding};
 use super::status::{MemberRow, NodeReport, bytes, duration};
 
@@ -40,6 +43,11 @@ pub fn judge(members: &[MemberRow]) -> api::Check {
     let reports: Vec<(&MemberRow, &NodeReport)> =
         members.iter().filter_map(|member| Some((member, member.report.as_ref()?))).collect();
     let in_doubt = reports.iter().filter_map(|(_, report)| Some(report.figures.log.as_ref()?.keys_in_doubt)).max();
+    // The ring of a removed node is out of date, so all other findings would mislead.
+    if let Some((member, _)) = reports.iter().find(|(member, report)| member.is_asked && is_removed(report)) {
+        found.problem(&member.address(), REMOVED, HOW_TO_ADD);
+        return api::Check { healthy: false, members: members.len(), findings: found.0 };
+    }
     for member in members {
         let address = member.address();
         match &member.report {
@@ -81,10 +89,18 @@ pub fn unanswered(why: &str) -> api::Check {
     api::Check { healthy: false, members: 0, findings: found.0 }
 }
 
+fn is_removed(report: &NodeReport) -> bool {
+    report.server.not_ready.iter().any(|why| why == REMOVED)
+}
+
 fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
     let (address, figures) = (&member.address(), &report.figures);
     for mismatch in &figures.mismatches {
-        found.problem(address, format!("a link is refused: {mismatch}"), "correct the file of the node that is wrong");
+        let finding = format!("a link is refused: {mismatch}");
+        match mismatch.ends_with(WAS_REMOVED) {
+            true => found.warning(address, finding + ", and still runs", HOW_TO_ADD),
+            false => found.problem(address, finding, "correct the file of the node that is wrong"),
+        }
     }
     let trouble = report.server.not_ready.iter().find(|why| why.starts_with(dynomite_state::TROUBLE));
     trouble.into_iter().for_each(|why| found.problem(address, why, "see docs/log.md"));

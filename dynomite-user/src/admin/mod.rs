@@ -146,6 +146,7 @@ impl Admin {
     pub fn not_ready(&self) -> Vec<String> {
         let is_new = self.started.elapsed() < LINKS_TIMEOUT;
         let lacks_links = || self.peer_registry.as_ref().is_some_and(|registry| registry.lacks_links());
+        let is_removed = self.control.fence.is_removed();
         let reasons = [
             (is_new && lacks_links(), "the node was just started, and not all peers are connected"),
             (!self.control.fence.knows_ring(), dynomite_state::fence::RING_UNKNOWN),
@@ -153,7 +154,8 @@ impl Admin {
                 self.control.replication.mode.phase() == dynomite_state::Phase::Undecided,
                 dynomite_state::fence::MODE_UNKNOWN,
             ),
-            (self.control.fence.is_excluded(), dynomite_state::fence::EXCLUDED),
+            (is_removed, dynomite_state::fence::REMOVED),
+            (self.control.fence.is_excluded() && !is_removed, dynomite_state::fence::EXCLUDED),
             (self.control.node.is_stopping(), "the node is about to stop"),
             (self.control.node.state() != NodeState::Normal, "the node's state is not NORMAL"),
         ];

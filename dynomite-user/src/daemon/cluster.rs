@@ -5,6 +5,7 @@
 mod environment;
 mod gossip;
 mod ranges;
+mod removals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -32,6 +33,7 @@ use dynomite_tls::PeerTls;
 use tokio::sync::{Notify, mpsc};
 
 use self::gossip::Gossip;
+use self::removals::RemovalFollower;
 use super::handover::predecessors::PredecessorLinks;
 use super::kernel::Kernel;
 use super::members_file::MembersFile;
@@ -107,12 +109,12 @@ pub type SeedLists = mpsc::Sender<Vec<Seed>>;
 
 impl Cluster {
     /// Starts to follow the cluster's members. `received`: the other end of `inbox`. `provided`: the first list of the seed provider, or
-    /// the saved members.
+    /// the saved members. `removed`: the seeds that are left out of the first ring.
     pub fn follow(
         self: &Arc<Self>,
         runtime: &tokio::runtime::Runtime,
         received: mpsc::Receiver<ReceivedGossip>,
-        provided: &[Seed],
+        (provided, removed): (&[Seed], &[Seed]),
         list: MemberList,
     ) -> SeedLists {
         let (seed_lists, receiver) = mpsc::channel(SEED_LISTS_MAX);
@@ -127,6 +129,7 @@ impl Cluster {
         if self.inbox.is_some() {
             membership.confirm_seeds(provided.iter().map(|seed| members::node(&self.config, seed)).collect());
         }
+        membership.add_removed_seeds(removed.iter().map(|seed| members::node(&self.config, seed)).collect());
         if state_file::path(&self.config, ring_file::PREFIX).is_some_and(|path| !path.exists()) {
             membership.doubt_own_place();
         }
@@ -144,7 +147,7 @@ impl Cluster {
     ) {
         let first = membership.topology().clone();
         let mut gossip = Gossip::new(self.clone(), self.restore_ring(&mut membership).unwrap_or(list));
-        let mut in_use = first.epoch();
+        let (mut in_use, mut removals) = (first.epoch(), RemovalFollower::start(self.clone()));
         let (mut expected, mut is_range_checked) = (Vec::new(), false);
         let (mut reported, started) = (Vec::new(), Instant::now());
         let mut tick = tokio::time::interval(TICK);
@@ -196,7 +199,7 @@ impl Cluster {
                     is_decided = true;
                     Some(self.follow_decisions(&mut membership))
                 }
-                () = tokio::time::sleep(TICK / 100), if gossip.awaits_links() => None,
+                () = tokio::time::sleep(TICK / 100), if gossip.awaits_links() || removals.is_waiting() => None,
                 () = fence_changes.notified() => {
                     gossip.update_reply(&membership);
                     None
@@ -225,8 +228,9 @@ impl Cluster {
                 tracing::error!("this node is a duplicate and stops: {refusal}");
                 return self.refuse();
             }
+            removals.follow(&mut membership, &mut gossip);
             gossip.go_on(&mut membership);
-            let has_discovered = gossip.has_discovered(&membership);
+            let has_discovered = removals.allows_ring() && gossip.has_discovered(&membership);
             let has_found_switch = gossip.has_found_switch(&membership);
             if has_found_switch || has_discovered && gossip.knowledge == RingKnowledge::Starting {
                 self.keep_place(&mut membership);
@@ -336,9 +340,18 @@ impl Cluster {
 
     fn follow_decisions(&self, membership: &mut Membership) -> Vec<ClaimRefusal> {
         let (decisions, before) = (std::mem::take(&mut *lock(&self.news.decisions)), membership.topology().clone());
+        let verifier = &self.control.members.verifier;
+        for decision in &decisions {
+            if let OperatorDecision::Remove(member) = decision {
+                verifier.remove(member, before.own(), epoch_seconds());
+            }
+        }
         let refusals =
             decisions.into_iter().filter_map(|one| membership.decide(one, epoch_seconds(), self).err()).collect();
         let own = membership.topology().own();
+        if own.tokens != before.own().tokens && !verifier.is_own_removed(before.own()) {
+            verifier.take_place(own);
+        }
         if own.tokens != before.own().tokens && state_file::directory(&self.config).is_none() {
             let text = list::tokens(own);
             tracing::warn!("this node has the tokens {text} now: write `tokens: '{text}'` into its configuration");
@@ -523,6 +536,10 @@ impl Consumers for Cluster {
 impl Observed for Cluster {
     fn has_log(&self) -> bool {
         self.control.replication.mode.is_log_required()
+    }
+
+    fn is_removed(&self, peer: &Node) -> bool {
+        self.control.members.verifier.is_removed(peer)
     }
 
     fn is_up(&self, peer: &Node) -> bool {

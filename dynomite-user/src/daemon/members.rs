@@ -91,6 +91,7 @@ pub async fn until_known(first: oneshot::Receiver<Vec<Seed>>, config: Config, co
         let view = control.members.cluster();
         let nodes = || view.datacenters.iter().flat_map(|datacenter| &datacenter.racks).flat_map(|rack| &rack.nodes);
         missing.retain(|seed| !nodes().any(|node| node.host == seed.host && node.port == seed.port));
+        missing.retain(|seed| !control.members.verifier.is_removed(&node(&config, seed)));
         if missing.is_empty() {
             return;
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use dynomite_base::{Clock, Registry, Stat, always};
 use dynomite_cluster::seeds::{TIMEOUT_FIRST, environment};
-use dynomite_cluster::{MemberList, PeerRegistry, Provider, Resolver};
+use dynomite_cluster::{MemberList, PeerRegistry, Provider, Resolver, Seed};
 use dynomite_mode::{Configured, Note, Start};
 use dynomite_protocol::Protocol;
 use dynomite_replication::MemberJobs;
@@ -29,7 +29,10 @@ use super::moves::Moves;
 use super::notify::Notifier;
 use super::signals::{ProcessRequest, ProcessRequests};
 use super::workers::Workers;
-use super::{Components, RunOptions, datastore_commands, handover, hot_keys, identity, kernel, members, workers_of};
+use super::{
+    Components, RunOptions, datastore_commands, handover, hot_keys, identity, kernel, members, removals_file,
+    workers_of,
+};
 use crate::config::{Config, Replication, advertise};
 use crate::log_writer;
 
@@ -42,6 +45,8 @@ pub struct Seeds {
     list: MemberList,
     /// The first seeds of the configuration stand in its file. The others were added by `find_seeds`.
     of_file: usize,
+    /// The seeds that an operator has removed. They are not in the configuration any more.
+    removed: Vec<Seed>,
 }
 
 /// A node whose workers run.
@@ -56,13 +61,20 @@ pub struct RunningNode {
 /// Adds the members that a seed provider names, or that the node has saved, to the configuration.
 pub fn find_seeds(config: &mut Config) -> anyhow::Result<Seeds> {
     let moves = Moves::restore(config);
-    let of_file = config.seeds.len();
     let mut provider = advertise::seed_provider(config, &environment).map_err(anyhow::Error::msg)?;
     let verifier = identity::load(config, provider.is_some());
+    removals_file::restore(config, &verifier);
+    let mut removed = Vec::new();
+    let mut without_removed = |mut seeds: Vec<Seed>, config: &Config| {
+        removed.extend(removals_file::take_removed(&mut seeds, config, &verifier));
+        seeds
+    };
+    config.seeds = without_removed(config.seeds.clone(), config);
+    let of_file = config.seeds.len();
     if let Some(provider) = &mut provider {
         provider.verifier = Some(verifier.clone());
         match provider.start() {
-            Ok(seeds) => members::add_seeds(config, moves.corrected(seeds, config)),
+            Ok(seeds) => members::add_seeds(config, without_removed(moves.corrected(seeds, config), config)),
             Err(why) => tracing::warn!("{why}; the node starts with the members of dyn_seeds"),
         }
     }
@@ -70,7 +82,7 @@ pub fn find_seeds(config: &mut Config) -> anyhow::Result<Seeds> {
     let list = match members_file.as_ref().map_or(Ok(None), MembersFile::load) {
         _ if provider.is_some() => MemberList::Awaited,
         Ok(Some(saved)) => {
-            members::add_seeds(config, saved);
+            members::add_seeds(config, without_removed(saved, config));
             MemberList::Loaded
         }
         Ok(None) => MemberList::None,
@@ -80,7 +92,7 @@ pub fn find_seeds(config: &mut Config) -> anyhow::Result<Seeds> {
             if config.seeds.is_empty() && identity::is_saved(config) { MemberList::InDoubt } else { MemberList::None }
         }
     };
-    Ok(Seeds { provider, verifier, members_file, moves: Arc::new(moves.into()), list, of_file })
+    Ok(Seeds { provider, verifier, members_file, moves: Arc::new(moves.into()), list, of_file, removed })
 }
 
 /// Returns true if the node must not be read before it is known whether its datastore is empty.
@@ -160,6 +172,7 @@ pub fn create_components(
     if config.enable_gossip && options.admin_operation == 0 {
         control.fence.change(|fence| fence.unknown_since = Some(clock.now()));
     }
+    control.fence.set_removed(seeds.verifier.is_own_removed(topology.own()));
     let dependencies = kernel::KernelDependencies {
         control: control.clone(),
         topology: Arc::new(topology.clone()),
@@ -267,7 +280,7 @@ pub fn start_workers(
         clock: parts.clock,
     });
     change_reports::follow(cluster.clone()).context("cannot start a thread")?;
-    let seed_lists = cluster.follow(runtime, received, &config.seeds[seeds.of_file..], seeds.list);
+    let seed_lists = cluster.follow(runtime, received, (&config.seeds[seeds.of_file..], &seeds.removed), seeds.list);
     let (jobs, fills) = (MemberJobs::new(cluster.clone()), fills_at_start(config, &parts.options));
     let start = |prepared| {
         let io = workers.source.settings(config).io;

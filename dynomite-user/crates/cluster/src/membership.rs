@@ -13,6 +13,7 @@ mod claims;
 mod decisions;
 mod hearsay;
 mod own_place;
+mod removals;
 mod unlisted;
 
 use std::collections::{BTreeMap, HashSet};
@@ -82,6 +83,10 @@ pub trait Observed {
     fn is_same_host(&self, one: &str, other: &str) -> bool;
     /// Returns true if the log copies the range of a new node, so that it needs no transfer.
     fn has_log(&self) -> bool {
+        false
+    }
+    /// Returns true if an operator has removed the node, and has not added it again.
+    fn is_removed(&self, _peer: &Node) -> bool {
         false
     }
 }
@@ -236,6 +241,7 @@ impl Membership {
         let mut refusals = Vec::new();
         for node in claims {
             let followed = match self.rival(&node, observed) {
+                _ if observed.is_removed(&node) => Ok(ClaimResult::Later),
                 Some(refusal) => Err(refusal),
                 None if self.announces_itself(&node, observed) => Ok(ClaimResult::Yes),
                 None if self.holds_back_seed(&node, now, observed) => Ok(ClaimResult::Later),
@@ -259,7 +265,9 @@ impl Membership {
 
     /// Returns the contradiction if the list has two nodes for the place of this one, unless one of them already has it.
     fn rival(&self, node: &Node, observed: &impl Observed) -> Option<ClaimRefusal> {
-        let is_rival = |other: &&Node| shares_place(node, other) && !is_same_address(node, other, observed);
+        let is_rival = |other: &&Node| {
+            shares_place(node, other) && !is_same_address(node, other, observed) && !observed.is_removed(other)
+        };
         let rival = self.seeds.iter().find(is_rival)?;
         let holder = self.holder(node).and_then(|holder| self.topology.node(holder));
         if holder.is_some_and(|holder| is_same_address(holder, node, observed)) {
@@ -323,6 +331,10 @@ impl Membership {
                 self.records.remove(&id);
             }
         }
+        self.note_left(node, stamp);
+    }
+
+    fn note_left(&mut self, node: Node, stamp: u64) {
         let is_same = |(other, _): &(Node, u64)| (&other.host, other.port) == (&node.host, node.port);
         let before = self.left.iter().position(is_same).map(|at| self.left.remove(at).1);
         self.left.push((node, before.unwrap_or(0).max(stamp)));

@@ -117,6 +117,8 @@ impl Chooser<'_> {
         let mut asks_at = started;
         let runs_writer = loop {
             found.waited = cluster.elapsed(started);
+            // A removed node deletes its log when it is added again.
+            found.has_files = found.has_files && cluster.has_log_files();
             found.has_met_log |= cluster.verifier().take_met_log() && Rule::ClustersLog.holds();
             match self.judge(&found, asks_at > started) {
                 _ if cluster.shared().node.is_draining() => break false,

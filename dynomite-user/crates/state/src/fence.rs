@@ -17,6 +17,8 @@ pub const WAIT_MAX: Duration = Duration::from_secs(4);
 pub const RING_UNKNOWN: &str = "the node does not know the ring yet";
 pub const MODE_UNKNOWN: &str = "the node does not know yet how the cluster replicates";
 pub const EXCLUDED: &str = "the cluster refuses this node";
+pub const REMOVED: &str = "an operator has removed this node from the cluster";
+pub const HOW_TO_ADD: &str = "stop it, or add it again: stop it, run FLUSHALL in its datastore, and start it";
 
 #[derive(Default)]
 pub struct Fence {
@@ -36,6 +38,8 @@ pub struct FenceState {
     pub is_outside: bool,
     /// The members refuse this node: see `identity`.
     pub is_excluded: bool,
+    /// An operator has removed this node: see `identity::removals`.
+    pub is_removed: bool,
     pub transfer: Option<Transfer>,
     /// The id of the transfer that this node drives.
     pub driven: Option<u64>,
@@ -46,6 +50,9 @@ pub struct FenceState {
 impl FenceState {
     /// Returns until when a request waits, and why it is refused afterwards. `None`: it is served. `moves`: whether a change concerns it.
     pub fn obstacle(&self, state: NodeState, moves: impl Fn(&RingChange) -> bool) -> Option<(Moment, &'static str)> {
+        if self.is_removed {
+            return Some((Moment(0), REMOVED));
+        }
         if self.is_excluded {
             return Some((Moment(0), EXCLUDED));
         }
@@ -81,8 +88,22 @@ impl Fence {
         !self.is_on() || self.state().unknown_since.is_none()
     }
 
+    /// Returns true if the members refuse this node for any reason.
     pub fn is_excluded(&self) -> bool {
-        self.is_on() && self.state().is_excluded
+        self.is_on() && {
+            let state = self.state();
+            state.is_excluded || state.is_removed
+        }
+    }
+
+    pub fn is_removed(&self) -> bool {
+        self.is_on() && self.state().is_removed
+    }
+
+    pub fn set_removed(&self, is_removed: bool) {
+        if self.is_removed() != is_removed {
+            self.change(|fence| fence.is_removed = is_removed);
+        }
     }
 
     pub fn is_switching(&self) -> bool {
@@ -105,6 +126,7 @@ impl Fence {
         let is_on = state.unknown_since.or(state.mode_since).is_some()
             || state.is_outside
             || state.is_excluded
+            || state.is_removed
             || state.is_switching();
         self.is_on.store(is_on, Ordering::Release);
         drop(state);
@@ -115,7 +137,7 @@ impl Fence {
     /// Sets why the members refuse this node. `None`: they do not.
     pub fn set_exclusion(&self, why: Option<Mismatch>) {
         let is_excluded = why.is_some();
-        if self.is_excluded() == is_excluded
+        if (self.is_on() && self.state().is_excluded) == is_excluded
             || self.change(|fence| std::mem::replace(&mut fence.is_excluded, is_excluded)) == is_excluded
         {
             return;

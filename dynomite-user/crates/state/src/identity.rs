@@ -1,7 +1,7 @@
 //! The handshake by which two nodes verify each other. An address does not identify a node: addresses are reused.
 //! Owns: what this node says of itself, and what it has learned from handshakes. Pure.
 //! In reading order: `hello` is the message, `verdict` decides, `cluster_id` identifies a cluster without a name, and
-//! `refusals` decides whether the cluster refuses this node.
+//! `refusals` decides whether the cluster refuses this node. `removals` has the members that an operator has removed.
 //!
 //! 1. The caller marks its first message with `VERSION_HELLO`. C nodes and older releases ignore the mark, and the link
 //!    to them is used unverified.
@@ -15,6 +15,7 @@ pub(crate) mod cluster_id;
 pub(crate) mod hello;
 mod modes;
 mod refusals;
+mod removals;
 #[cfg(test)]
 mod tests;
 mod verdict;
@@ -31,8 +32,9 @@ use self::cluster_id::{ClusterId, address_mark, place_mark};
 use self::hello::{Basis, Expectation, Hello, NodePlace, NodeProfile, PlaceCheck, Replicates};
 pub use self::refusals::{LinkDirection, LinkRefusal, Voter};
 use self::refusals::{Refusals, process_of};
+pub use self::removals::Removals;
 use self::verdict::judge;
-pub use self::verdict::{Mismatch, MismatchKind};
+pub use self::verdict::{Mismatch, MismatchKind, WAS_REMOVED};
 
 /// Where the stats port has the node's `Hello`, for seed providers that know only addresses.
 pub const IDENTITY_PATH: &str = "/v1/identity";
@@ -64,6 +66,8 @@ struct VerifierState {
     log_version: u8,
     cluster_id: ClusterId,
     refusals: Refusals,
+    removals: Removals,
+    was_removed_while_running: bool,
     /// The addresses of the nodes that were plain by their own choice in their last handshake, as caller or as callee.
     lone: BTreeSet<String>,
     /// A node of another rack has shown the log of the whole cluster.
@@ -105,6 +109,10 @@ impl Handshake {
         let expects = Expectation { address: address.clone(), place: NodePlace::of(callee), check };
         let verdict = judge(&own, &expects, &theirs);
         verifier.record(LinkDirection::Outgoing, (&own, &expects, &theirs), &verdict, *now);
+        if verdict.as_ref().err().is_none_or(|mismatch| mismatch.kind == MismatchKind::Removed) {
+            let is_member = topology.find(&callee.host, callee.port).is_some();
+            verifier.state().merge_removals(&own, (&theirs, &address), is_member);
+        }
         if verdict.is_ok() && *purpose == LinkPurpose::Requests {
             let peer = VerifiedPeer {
                 process: process_of(&theirs),
@@ -202,7 +210,7 @@ impl Verifier {
             let NodePlace { datacenter, rack, tokens } = &theirs.place;
             let member = tokens.first().and_then(|token| topology.node(topology.holder(datacenter, rack, *token)?));
             if member.is_none_or(|member| self.state().refusals.outgoing(&address_of(member), now).is_some()) {
-                self.redials.fetch_add(1, Ordering::Relaxed);
+                self.redial();
             }
         }
         verdict
@@ -213,7 +221,8 @@ impl Verifier {
         let theirs = Hello::parse(payload).ok_or_else(|| Mismatch::invalid(&address))?;
         let expects = Expectation { address, place: theirs.place.clone(), check: PlaceCheck::None };
         let own = self.state().hello(own.clone(), BTreeMap::new());
-        judge(&own, &expects, &theirs)
+        // A node must call its members to learn that it was removed.
+        judge(&own, &expects, &theirs).or_else(|why| if why.kind == MismatchKind::Removed { Ok(()) } else { Err(why) })
     }
 
     /// Returns the message that begins a further connection to a member, on which the caller does not wait for the
@@ -236,6 +245,10 @@ impl Verifier {
     /// Returns a number that changes when lost links are to be dialled at once.
     pub fn redials(&self) -> u32 {
         self.redials.load(Ordering::Relaxed)
+    }
+
+    fn redial(&self) {
+        self.redials.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the links that are being refused, the outgoing ones first.
@@ -308,6 +321,7 @@ impl VerifierState {
             place,
             cluster_id: self.cluster_id.clone(),
             members,
+            removals: Some(self.removals.clone()),
             expects: None,
         }
     }

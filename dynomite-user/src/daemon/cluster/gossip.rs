@@ -6,6 +6,7 @@ mod discovery;
 mod exchange;
 mod greeting;
 mod newcomers;
+mod removed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -85,6 +86,8 @@ pub struct Exchanged {
     address: (String, u16),
     contact: GossipTarget,
     answer: io::Result<MemberTable>,
+    /// The node was known as removed when the exchange began.
+    was_removed: bool,
 }
 
 impl Gossip {
@@ -191,6 +194,10 @@ impl Gossip {
         has_asked || self.has_table && !membership.is_outvoted() && !membership.is_confirming()
     }
 
+    pub fn is_idle(&self) -> bool {
+        self.exchanges.is_empty()
+    }
+
     /// The members have changed.
     pub fn has_news(&mut self, membership: &Membership) {
         self.update_reply(membership);
@@ -238,10 +245,7 @@ impl Gossip {
 
     /// Begins an exchange, or lets it wait if there are too many or one with this node. `has_news`: it should ask this node, too.
     fn ask(&mut self, contact: GossipTarget, has_news: bool, membership: &Membership) {
-        let node = match &contact {
-            GossipTarget::Member(node) | GossipTarget::Claimed(node) => node.clone(),
-            GossipTarget::Introduced(entry, _) => members::announcement(&self.cluster.config, entry.clone()).node,
-        };
+        let node = self.node_of(&contact);
         let address = (node.host.clone(), node.port);
         let is_member = matches!(contact, GossipTarget::Member(_));
         let (is_introduced, is_claimed) =
@@ -273,6 +277,7 @@ impl Gossip {
             introduction: write(&entries[..1], GossipFormat::Native),
             has_news,
         };
+        let was_removed = self.cluster.control.members.verifier.is_removed(&node);
         let callee = self.cluster.callee(node);
         self.exchanges.spawn_blocking(move || {
             let handshake = Handshake { purpose: LinkPurpose::Gossip, ..callee.handshake.clone() };
@@ -283,8 +288,15 @@ impl Gossip {
                 Ok(None) if is_claimed => conversation::with_node(&callee, request.is_near).map(|_| None),
                 answer => answer,
             };
-            Exchanged { address, contact, answer }
+            Exchanged { address, contact, answer, was_removed }
         });
+    }
+
+    fn node_of(&self, contact: &GossipTarget) -> Node {
+        match contact {
+            GossipTarget::Member(node) | GossipTarget::Claimed(node) => node.clone(),
+            GossipTarget::Introduced(entry, _) => members::announcement(&self.cluster.config, entry.clone()).node,
+        }
     }
 
     /// C nodes know others by their IPv4 addresses, and take another spelling for another node.
@@ -301,7 +313,7 @@ impl Gossip {
     }
 
     pub fn on_exchanged(&mut self, exchanged: Exchanged, membership: &mut Membership) -> Option<Vec<ClaimRefusal>> {
-        let Exchanged { address, contact, answer } = exchanged;
+        let Exchanged { address, contact, answer, was_removed } = exchanged;
         self.asked.remove(&address);
         self.introduced -= usize::from(matches!(contact, GossipTarget::Introduced(..)));
         self.claimed -= usize::from(matches!(contact, GossipTarget::Claimed(_)));
@@ -315,6 +327,9 @@ impl Gossip {
                 return Some(membership.on_claim_failed(&node, epoch_seconds(), &*self.cluster));
             }
         };
+        if self.stays_removed(&contact, &answer, was_removed) {
+            return None;
+        }
         match answer.as_deref() {
             Some(table) if self.holds_back(table, membership) => return None,
             Some(table) if !matches!(contact, GossipTarget::Introduced(..)) => {

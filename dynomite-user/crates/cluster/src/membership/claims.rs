@@ -86,6 +86,7 @@ impl Membership {
         table.retain_mut(|announced| {
             if announced.is_complete && announced.state == NodeState::Init
                 || self.divides_only_rack(announced, observed)
+                || announced.state != NodeState::Left && observed.is_removed(&announced.node)
             {
                 return false;
             }
@@ -195,6 +196,7 @@ impl Membership {
             Some(_) => now < claim.named_at + LIFETIME && self.is_claim(&mut claim.announced, observed),
             None => self.waiting.contains(&claim.announced.node) && self.would_add(&claim.announced.node, observed),
         });
+        open.retain(|_, claim| !observed.is_removed(&claim.announced.node));
         self.claims.open = open;
         if self.is_confirming() {
             return Vec::new();

@@ -184,9 +184,11 @@ impl<H: Host> Worker<H> {
         Ok(())
     }
 
-    /// Stops or resumes serving keys, as the members vote.
+    /// Stops or resumes serving keys, as the members vote or an operator has ordered.
     pub(super) fn review_exclusion(&self) {
-        self.control.fence.set_exclusion(self.control.members.verifier.exclusion(self.io.peers.voters(), self.io.now));
+        let (fence, verifier) = (&self.control.fence, &self.control.members.verifier);
+        fence.set_exclusion(verifier.exclusion(self.io.peers.voters(), self.io.now));
+        fence.set_removed(verifier.is_own_removed(self.coordinator.topology().own()));
     }
 
     /// Closes a connection as the peer wants, and goes on with another one. During a restart another process answers there.

@@ -10,6 +10,7 @@ use dynomite_ring::{Node, Token};
 use serde_json::{Value, json};
 
 use super::cluster_id::{ClusterId, marks_of_text, marks_text};
+use super::removals::Removals;
 
 /// The description that a node gives of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +25,8 @@ pub struct Hello {
     pub cluster_id: ClusterId,
     /// Some other members of its ring: the marks of their places and addresses.
     pub members: BTreeMap<u32, u32>,
+    /// `None`: its release knows no removals.
+    pub removals: Option<Removals>,
     /// Only in the caller's message.
     pub expects: Option<Expectation>,
 }
@@ -117,7 +120,7 @@ impl Hello {
     }
 
     pub fn payload(&self) -> String {
-        let Hello { profile, replicates, basis, log_version, place, cluster_id, members, expects } = self;
+        let Hello { profile, replicates, basis, log_version, place, cluster_id, members, removals, expects } = self;
         let log = format!("{LOG_TEXT}{log_version}");
         let expects = expects.as_ref().map(|Expectation { address, place, check }| {
             json!({ "address": address, "place": place.json(), "check": CHECKS[*check as usize].0 })
@@ -145,6 +148,7 @@ impl Hello {
             "place": place.json(),
             "cluster_id": cluster_id.to_string(),
             "members": marks_text(members),
+            "removals": removals.as_ref().map(Removals::to_string),
             "expects": expects,
         });
         format!("{value}\n")
@@ -187,6 +191,7 @@ impl Hello {
             place: NodePlace::parse(&value["place"])?,
             cluster_id: ClusterId::parse(value["cluster_id"].as_str()?)?,
             members: marks_of_text(value["members"].as_str()?)?,
+            removals: value["removals"].as_str().and_then(Removals::parse),
             expects: if value["expects"].is_null() { None } else { Some(expectation(&value["expects"])?) },
         })
     }

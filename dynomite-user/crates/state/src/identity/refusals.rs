@@ -82,6 +82,10 @@ impl Refusals {
         self.0.remove(&(direction, address.to_owned()));
     }
 
+    pub fn remove_kind(&mut self, kind: MismatchKind) {
+        self.0.retain(|_, refusal| refusal.mismatch.kind != kind);
+    }
+
     pub fn current(&self, now: Moment) -> impl Iterator<Item = &LinkRefusal> {
         self.0.values().filter(move |refusal| now.since(refusal.at) < LIFETIME)
     }
@@ -110,6 +114,8 @@ impl Refusals {
             MismatchKind::Cluster => refusal.is_older,
             // The other node is not the expected one, which says nothing about this one.
             MismatchKind::Place => false,
+            // No vote changes an operator's order.
+            MismatchKind::Removed => false,
         };
         let (mut agreeing, mut against) = (1, Vec::new());
         for Voter { address, has_links, is_untried } in members {

@@ -189,3 +189,84 @@ proptest! {
         prop_assert!(pairs().all(|(from, to)| call(&nodes[from], &nodes[to]).is_ok()));
     }
 }
+
+/// Starts the node at this position of a ring of three racks.
+fn of_three(own: usize) -> Process {
+    let mut ring = ["a=d/r:1", "b=d/s:1", "c=d/t:1"];
+    ring.swap(0, own);
+    start(&ring.join(" "), |profile| profile.cluster_name = Some("one".into()))
+}
+
+fn remove(by: &Process, member: &Process) {
+    by.verifier.remove(member.topology.own(), by.topology.own(), 100);
+}
+
+fn knows_own_removal(process: &Process) -> bool {
+    process.verifier.is_own_removed(process.topology.own())
+}
+
+#[test]
+fn a_removal_spreads_to_callers_and_holds_against_a_majority() {
+    let [a, b, c] = [0, 1, 2].map(of_three);
+    assert_eq!(call(&b, &a), Ok(()));
+    remove(&a, &b);
+    remove(&a, &c);
+    assert_eq!(call(&a, &b), Err(MismatchKind::Removed));
+    assert!(!knows_own_removal(&b), "anybody can call");
+    assert_eq!([call(&b, &a), call(&c, &b)], [Err(MismatchKind::Removed); 2]);
+    assert_eq!([&a, &b, &c].map(knows_own_removal), [false, true, true]);
+    assert_eq!([&b, &c].map(|one| one.verifier.was_removed_while_running()), [true, false]);
+    assert!(!is_excluded(&a, &[]));
+    let forgetful = of_three(0);
+    assert_eq!(call(&forgetful, &b), Err(MismatchKind::Removed));
+    assert!(forgetful.verifier.is_removed(c.topology.own()));
+}
+
+#[test]
+fn a_lifted_removal_prevails_until_the_next_one() {
+    let [a, b, stale] = [0, 1, 2].map(of_three);
+    remove(&a, &b);
+    assert_eq!([call(&stale, &a), call(&b, &a)], [Ok(()), Err(MismatchKind::Removed)]);
+    b.verifier.take_place(b.topology.own());
+    assert_eq!([call(&a, &b), call(&b, &stale), call(&a, &stale)], [Ok(()); 3]);
+    assert!(!a.verifier.is_removed(b.topology.own()) && !knows_own_removal(&b));
+    remove(&a, &b);
+    assert_eq!(call(&b, &a), Err(MismatchKind::Removed));
+}
+
+#[test]
+fn a_successor_at_another_address_does_not_let_the_removed_node_in() {
+    let ([a, b], name) = ([0, 1].map(of_three), |profile: &mut NodeProfile| profile.cluster_name = Some("one".into()));
+    let successor = start("x=d/s:1 a=d/r:1", name);
+    remove(&a, &b);
+    assert_eq!(call(&successor, &a), Err(MismatchKind::Removed));
+    successor.verifier.take_place(successor.topology.own());
+    assert_eq!([call(&a, &successor), call(&b, &a)], [Ok(()), Err(MismatchKind::Removed)]);
+    for (saved_by, verdict) in [(&a, Err(MismatchKind::Removed)), (&successor, Ok(()))] {
+        let at_former_address = of_three(1);
+        at_former_address
+            .verifier
+            .restore_removals(Removals::parse(&saved_by.verifier.removals().to_string()).unwrap());
+        assert_eq!(call(&at_former_address, &a), verdict);
+    }
+}
+
+#[test]
+fn two_sides_that_have_removed_each_other_stay_two_clusters() {
+    let [a, b] = [0, 1].map(of_three);
+    remove(&a, &b);
+    assert!(call(&b, &a).is_err() && knows_own_removal(&b));
+    remove(&b, &a);
+    assert_eq!([call(&a, &b), call(&b, &a)], [Err(MismatchKind::Removed); 2]);
+    assert_eq!([&a, &b].map(knows_own_removal), [false; 2]);
+}
+
+#[test]
+fn a_removed_node_of_an_earlier_release_is_not_refused() {
+    let [a, b] = [0, 1].map(of_three);
+    remove(&a, &b);
+    let (verifier, topology, callee) = (a.verifier.clone(), a.topology.clone(), b.topology.own().clone());
+    let handshake = Handshake { verifier, topology, callee, purpose: LinkPurpose::Gossip, now: Moment(0) };
+    let earlier = Hello { removals: None, ..b.verifier.hello(&b.topology) };
+    assert_eq!(handshake.answer(earlier.payload().as_bytes()).1, Ok(()));
+}

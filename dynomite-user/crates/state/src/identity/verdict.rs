@@ -31,7 +31,12 @@ pub enum MismatchKind {
     /// `hash`, `hash_tag`, `data_store` or `replication`.
     Option,
     Place,
+    /// An operator has removed one of the two nodes.
+    Removed,
 }
+
+/// The end of the text of `MismatchKind::Removed`.
+pub const WAS_REMOVED: &str = " was removed from the cluster";
 
 /// Why a link is refused. The text is the same at both ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,7 +106,14 @@ pub(super) fn judge(caller: &Hello, expects: &Expectation, callee: &Hello) -> Re
         let text = format!("{to} is new and may belong to another cluster than {from}: it has reached no seed yet");
         return refuse(MismatchKind::Cluster, text);
     }
-    Ok(())
+    let mut removals = caller.removals.clone().unwrap_or_default();
+    callee.removals.iter().for_each(|theirs| removals.merge(theirs, true));
+    // A node of a release without removals could never be added again.
+    let is_removed = |one: &Hello| one.removals.is_some() && removals.refuses(&one.place, &one.profile.address);
+    match [(caller, from), (callee, to)].into_iter().find(|(one, _)| is_removed(one)) {
+        Some((_, address)) => refuse(MismatchKind::Removed, format!("{address}{WAS_REMOVED}")),
+        None => Ok(()),
+    }
 }
 
 fn has_identity(profile: &NodeProfile) -> bool {
