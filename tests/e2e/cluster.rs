@@ -12,6 +12,7 @@ mod decided;
 mod eviction;
 mod failures;
 mod first_release;
+mod foreign_keys;
 mod gossip;
 mod healing;
 mod identity;

@@ -2,6 +2,7 @@
 //! Owns: the bodies, which operators' tools match on. Knows nothing of: HTTP, and which path leads here.
 
 use dynomite_base::stats::render;
+use dynomite_replication::commands::CleanupScope;
 use dynomite_ring::{ConsistencyLevel, NodeState};
 use dynomite_state::{ClusterView, NodeView, PeerVerb, Switches};
 
@@ -205,7 +206,7 @@ pub fn join(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
 pub fn clean_up(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     let started = match &admin.join {
         None => Err("this node has no cluster".to_owned()),
-        Some(join) => join.clone().clean_up(),
+        Some(join) => join.clone().clean_up(CleanupScope::Copies),
     };
     started.map_err(AccessDenial::Impossible)?;
     text(OK)

@@ -138,6 +138,13 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
         let names = report.server.datastore_denies.join(", ");
         found.warning(address, format!("its datastore denies {names}"), "allow them in the datastore's ACL");
     }
+    if figures.foreign_keys_kept > 0 {
+        found.warning(
+            address,
+            format!("its last cleanup has kept {} keys that their owners lack", figures.foreign_keys_kept),
+            "if no script has written them without declaring them, run `dynomite admin cleanup force` on it",
+        );
+    }
     for certificate in &report.server.certificates {
         found.problem(address, certificate, "replace the certificate's files");
     }

@@ -278,8 +278,8 @@ pub static ROUTES: &[HttpRoute] = &[
     ),
     change(
         "/v1/cleanup",
-        &[],
-        "delete the keys that other NORMAL nodes of this rack own and have; delete none while a link is refused",
+        &[optional("mode", "safe|force")],
+        "delete the keys that other NORMAL nodes of this rack own and have, unless a link is refused; force: also those that they lack",
         v1::clean_up,
     ),
     change(

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use dynomite_base::stats::render;
 use dynomite_base::{Stat, epoch_millis};
 use dynomite_replication::MemberJobs;
+use dynomite_replication::commands::CleanupScope;
 use dynomite_ring::{ConsistencyLevel, Node, NodeState, PeerId, Release, Topology};
 use dynomite_state::{Difference, Job, JobKind, JobPhase, JobProgress, PeerVerb, Switches};
 use serde_json::{Map, Value, json};
@@ -413,8 +414,10 @@ fn moved(admin: &Admin) -> Handled {
     done(json!({ "started": true, "next": next }))
 }
 
-pub fn clean_up(admin: &Admin, _: &HttpRequest) -> Handled {
-    let job = members(admin)?.clean_up().map_err(AccessDenial::Impossible)?;
+pub fn clean_up(admin: &Admin, request: &HttpRequest) -> Handled {
+    let is_forced = request.parameter("mode").is_some_and(|mode| mode.eq_ignore_ascii_case("force"));
+    let scope = if is_forced { CleanupScope::All } else { CleanupScope::Copies };
+    let job = members(admin)?.clean_up(scope).map_err(AccessDenial::Impossible)?;
     done(api::JobStarted { started: true, job })
 }
 

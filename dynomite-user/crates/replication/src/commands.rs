@@ -17,6 +17,7 @@ use dynomite_protocol::Protocol;
 use dynomite_ring::{Node, NodeState, PeerId, tokens_of};
 use dynomite_state::JobKind;
 
+pub use self::cleanup::CleanupScope;
 use crate::healing::absence::can_wait;
 use crate::healing::rebuild;
 use crate::range_transfer::driver::TransferGoal;
@@ -64,8 +65,8 @@ impl MemberJobs {
         self.spawn_fill("join", move |jobs| if has_redis { jobs.join() } else { jobs.warm() })
     }
 
-    /// Deletes the keys that other nodes of this rack own and have. Returns the id of the job at once.
-    pub fn clean_up(self: Arc<Self>) -> Result<u64, String> {
+    /// Deletes the keys that other nodes of this rack own. Returns the id of the job at once.
+    pub fn clean_up(self: Arc<Self>, scope: CleanupScope) -> Result<u64, String> {
         if self.cluster.settings().protocol != Protocol::Resp || self.cluster.member_settings().is_embedded {
             return Err("only a Redis datastore can be cleaned up".to_owned());
         }
@@ -77,7 +78,7 @@ impl MemberJobs {
         if self.is_running.swap(true, Ordering::Relaxed) {
             return Err("the datastore is being filled or cleaned up".to_owned());
         }
-        self.spawn(JobKind::Cleanup, "cleanup", MemberJobs::report_clean_up)
+        self.spawn(JobKind::Cleanup, "cleanup", move |jobs| jobs.report_clean_up(scope))
     }
 
     /// Gives this node these tokens, and the keys that belong to them.

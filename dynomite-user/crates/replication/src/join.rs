@@ -12,6 +12,7 @@ use dynomite_ring::{Node, NodeState, PeerId, Place};
 use dynomite_state::identity::address_of;
 use dynomite_state::{JobKind, JobPhase, MissingData, Phase, Replicates};
 
+use crate::commands::CleanupScope;
 use crate::conversation::Conversation;
 use crate::environment::Environment;
 use crate::healing::absence::can_wait;
@@ -62,7 +63,8 @@ impl MemberJobs {
         // A node of this rack may have come during the copy.
         if !shared.mode.has_log() && self.cluster.topology().own_rack().count() > 1 {
             self.await_neighbours();
-            self.report_clean_up();
+            // The racks from which these keys were just copied still have them.
+            self.report_clean_up(CleanupScope::All);
         }
         true
     }

@@ -29,6 +29,8 @@ pub struct Figures {
     pub unconfirmed: u64,
     /// Why links of this node are refused.
     pub mismatches: Vec<String>,
+    /// The keys of other owners that the last cleanup has kept.
+    pub foreign_keys_kept: u64,
 }
 
 /// How far a node is that gets its data from a replica.
@@ -77,6 +79,7 @@ impl Figures {
             is_excluded: number(&info["membership"], "excluded") > 0,
             unconfirmed: number(&info["membership"], "unconfirmed"),
             mismatches: mismatches.map(str::to_owned).collect(),
+            foreign_keys_kept: of_node("foreign_keys_kept"),
         })
     }
 }
@@ -164,6 +167,7 @@ mod tests {
             is_excluded: true,
             unconfirmed: 0,
             mismatches: vec!["why".to_owned()],
+            ..Figures::default()
         };
         assert_eq!(Figures::of(info), Some(wanted));
         assert_eq!((Figures::of("OK"), Figures::of("{}")), (None, None));

@@ -207,6 +207,7 @@ stats! {
         fill_bytes_received, Gauge, "always 0; dynomite_fill_keys shows the progress of a join";
         keys_warmed, Counter, "items that clients have read and this node has copied to a memcached that joins";
         foreign_keys_deleted, Counter, "keys deleted from the datastore because another node of the rack owns them";
+        foreign_keys_kept, Gauge, "keys of other nodes of the rack that the last cleanup has kept, because their owners lack them";
         healing, Gauge, "1 while keys of which this node has missed writes are copied from other replicas";
         keys_healed, Counter, "keys copied from another replica because this node had missed writes of them";
         heal_failures, Counter, "times the copying of missed keys had to wait, because a replica or the datastore was unreachable";

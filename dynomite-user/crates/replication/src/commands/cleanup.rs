@@ -1,7 +1,9 @@
 //! Deletes keys that the datastore has but this node does not own: the rest of a copy, or what another node of the rack owns now.
-//! Owns: which keys may go. A key stays until its owner is there with the data.
+//! Owns: which keys may go. A key stays until its owner is there, and has that key.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::time::Duration;
 
 use dynomite_base::Stat;
@@ -10,6 +12,7 @@ use dynomite_ring::{Node, NodeState, PeerId, Topology};
 use dynomite_state::{JobKind, LinkDirection};
 
 use crate::conversation::Conversation;
+use crate::environment::Environment;
 use crate::member_jobs::MemberJobs;
 
 /// Keys that are looked at before clients of the datastore have their turn again, and for how long.
@@ -17,12 +20,35 @@ const STEP: &str = "500";
 const HOLD_PAUSE: Duration = Duration::from_millis(100);
 const STEP_PAUSE: Duration = Duration::from_millis(2);
 
+/// The keys of other owners that a cleanup deletes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum CleanupScope {
+    /// Those that their owner has. A script may have written the others, or the owner has deleted them since they moved.
+    Copies,
+    All,
+}
+
+/// One pass over the datastore.
+struct Cleanup {
+    scope: CleanupScope,
+    own: Conversation,
+    owners: BTreeMap<PeerId, Conversation>,
+    deleted: u64,
+    kept: u64,
+}
+
 impl MemberJobs {
     /// Returns true if all keys were looked at.
-    pub(crate) fn report_clean_up(&self) -> bool {
-        let done = self.clean_up_now();
+    pub(crate) fn report_clean_up(&self, scope: CleanupScope) -> bool {
+        let done = self.clean_up_now(scope);
         match &done {
-            Ok(deleted) => tracing::info!("{deleted} keys that other nodes of this rack own were deleted"),
+            Ok(Cleanup { deleted, kept, .. }) => {
+                tracing::info!("{deleted} keys that other nodes of this rack own were deleted");
+                self.cluster.stats().set(Stat::foreign_keys_kept, *kept);
+                if *kept > 0 {
+                    tracing::warn!("{kept} such keys stay, because their owners lack them; see dynomite admin check");
+                }
+            }
             Err(why) => {
                 tracing::warn!("the keys of other nodes are not all deleted: {why}; see dynomite admin cleanup");
             }
@@ -30,18 +56,19 @@ impl MemberJobs {
         done.is_ok()
     }
 
-    /// Looks at all keys once. Returns how many were deleted.
-    fn clean_up_now(&self) -> Result<u64, String> {
+    /// Looks at all keys once.
+    fn clean_up_now(&self, scope: CleanupScope) -> Result<Cleanup, String> {
         let mut own = self.cluster.datastore().map_err(|error| error.to_string())?;
         // A new owner of an earlier release has not copied the keys of other databases.
         let is_served = self.cluster.shared().mode.has_log() || self.cluster.topology().has_one_copy();
         let used = own.used_databases().map_err(|error| error.to_string())?;
+        let mut cleanup = Cleanup { scope, own, owners: BTreeMap::new(), deleted: 0, kept: 0 };
         let mut served = used.into_iter().filter(|database| is_served || database.is_first());
-        served.try_fold(0, |deleted, database| Ok(deleted + self.clean_up_in(database, &mut own)?))
+        served.try_for_each(|database| self.clean_up_in(database, &mut cleanup)).map(|()| cleanup)
     }
 
-    fn clean_up_in(&self, database: Database, own: &mut Conversation) -> Result<u64, String> {
-        let (mut cursor, mut deleted) = (b"0".to_vec(), 0);
+    fn clean_up_in(&self, database: Database, cleanup: &mut Cleanup) -> Result<(), String> {
+        let (mut cursor, kept_before, own) = (b"0".to_vec(), cleanup.kept, &mut cleanup.own);
         let (all, mut seen) = (own.within(database, |own| Ok(own.key_count())).ok().flatten().unwrap_or(0), 0);
         loop {
             if self.is_cancelled() {
@@ -50,7 +77,7 @@ impl MemberJobs {
             if self.cluster.shared().node.is_draining() || self.cluster.shared().node.state() != NodeState::Normal {
                 return Err("the node's state is not NORMAL any more".to_owned());
             }
-            let (next, keys) = own.scan_in(database, &cursor, STEP).map_err(|error| error.to_string())?;
+            let (next, keys) = cleanup.own.scan_in(database, &cursor, STEP).map_err(|error| error.to_string())?;
             if self.cluster.shared().fence.has_transfer() || !self.cluster.shared().fence.knows_ring() {
                 return Err("keys are being moved between nodes, or the ring is not known yet".to_owned());
             }
@@ -60,18 +87,22 @@ impl MemberJobs {
             let topology = self.cluster.topology();
             // Until the log has deleted its keys, other replicas may need them.
             if self.cluster.shared().mode.handover().holds_shards {
-                (cursor, seen) = (b"0".to_vec(), 0);
+                (cursor, seen, cleanup.kept) = (b"0".to_vec(), 0, kept_before);
                 self.cluster.sleep(HOLD_PAUSE);
                 continue;
             }
-            let others = self.neighbours_in(&[NodeState::Normal], &topology);
-            let foreign: Vec<&[u8]> =
-                keys.iter().map(Vec::as_slice).filter(|key| self.is_of(key, &topology, &others)).collect();
-            if !foreign.is_empty() {
-                deleted += self.delete(own, &foreign)?;
+            let (others, mut foreign) =
+                (self.neighbours_in(&[NodeState::Normal], &topology), BTreeMap::<_, Vec<_>>::new());
+            for key in &keys {
+                if let Some(owner) = self.owner_of(key, &topology).filter(|owner| others.contains(owner)) {
+                    foreign.entry(owner).or_default().push(&key[..]);
+                }
+            }
+            for (owner, names) in foreign.iter().filter_map(|(id, names)| Some(((*id, topology.node(*id)?), names))) {
+                self.delete(cleanup, owner, names).map_err(|error| error.to_string())?;
             }
             if next == b"0" {
-                return Ok(deleted);
+                return Ok(());
             }
             cursor = next;
             self.cluster.sleep(STEP_PAUSE);
@@ -104,16 +135,57 @@ impl MemberJobs {
         topology.own_rack().filter(|peer| *peer != PeerId::SELF && topology.node(*peer).is_some_and(fits)).collect()
     }
 
-    /// Returns true if one of `others` owns the key in this rack.
-    fn is_of(&self, key: &[u8], topology: &Topology, others: &BTreeSet<PeerId>) -> bool {
-        let token = self.cluster.token(key);
+    /// Returns the owner of a key in this rack.
+    fn owner_of(&self, key: &[u8], topology: &Topology) -> Option<PeerId> {
         let rack = topology.own_datacenter().racks_from_nearest().find(|rack| rack.name == topology.own().rack);
-        rack.and_then(|rack| rack.continuum.owner(token)).is_some_and(|owner| others.contains(&owner))
+        rack?.continuum.owner(self.cluster.token(key))
     }
 
-    fn delete(&self, own: &mut Conversation, keys: &[&[u8]]) -> Result<u64, String> {
-        let deleted = own.unlink(keys).map_err(|error| error.to_string())?;
+    /// Deletes keys of one database and one other owner.
+    fn delete(&self, cleanup: &mut Cleanup, (peer, node): (PeerId, &Node), names: &[&[u8]]) -> io::Result<()> {
+        let mut spare = names.to_vec();
+        if cleanup.scope == CleanupScope::Copies {
+            let environment: &dyn Environment = &*self.cluster;
+            let owner = match cleanup.owners.entry(peer) {
+                Entry::Occupied(open) => open.into_mut(),
+                Entry::Vacant(closed) => closed.insert(environment.node(peer, node)?),
+            };
+            spare = existing(owner, names)?;
+            // The log deletes moved keys itself. So a different value is rather one that a script has written here.
+            if environment.shared().mode.has_log() {
+                spare = equal(&mut cleanup.own, owner, spare)?;
+            }
+        }
+        let deleted = cleanup.own.unlink(&spare)?;
         self.cluster.stats().add(Stat::foreign_keys_deleted, deleted);
-        Ok(deleted)
+        cleanup.deleted += deleted;
+        cleanup.kept += (names.len() - spare.len()) as u64;
+        Ok(())
     }
+}
+
+fn existing<'a>(owner: &mut Conversation, names: &[&'a [u8]]) -> io::Result<Vec<&'a [u8]>> {
+    let mut replies = Vec::new();
+    for (database, keys) in Database::runs(names) {
+        let commands: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![&b"EXISTS"[..], key]).collect();
+        replies.extend(owner.within(database, |owner| owner.ask_many(&commands))?);
+    }
+    if let Some(error) = replies.iter().find(|reply| !reply.starts_with(b":")) {
+        return Err(io::Error::other(format!("their owner replies {}", error.trim_ascii().escape_ascii())));
+    }
+    Ok(names.iter().zip(replies).filter(|(_, reply)| reply == b":1\r\n").map(|(name, _)| *name).collect())
+}
+
+/// Compares one key at a time, because each may be large.
+fn equal<'a>(own: &mut Conversation, owner: &mut Conversation, names: Vec<&'a [u8]>) -> io::Result<Vec<&'a [u8]>> {
+    let mut equal = Vec::new();
+    for name in names {
+        let (database, key) = Database::of_name(name);
+        let dump = |at: &mut Conversation| at.send(&[&b"DUMP"[..], key]).and_then(|()| at.receive_frame());
+        let ours = own.within(database, dump)?;
+        if ours.starts_with(b"$") && ours == owner.within(database, dump)? {
+            equal.push(name);
+        }
+    }
+    Ok(equal)
 }
