@@ -331,6 +331,11 @@ dyn_o_mite:
   # true or false. Live
   split_transactions: false
 
+  # With the log, a script gets an error for a key of another owner that it has not declared, as in Redis
+  # Cluster. Otherwise it uses that key at the wrong datastore. `dynomite init` sets this.
+  # true or false
+  strict_script_keys: false
+
   # --- Links to peers
 
   # Connections to each peer of this datacenter, of each worker.

@@ -138,6 +138,19 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
         let names = report.server.datastore_denies.join(", ");
         found.warning(address, format!("its datastore denies {names}"), "allow them in the datastore's ACL");
     }
+    if let (count @ 1.., prefixes) = &figures.foreign_script_keys {
+        let option = match prefixes.as_str() {
+            "" => String::new(),
+            prefixes => format!(", or move to a cluster with `hash_prefixes: [{prefixes}]`"),
+        };
+        found.warning(
+            address,
+            format!(
+                "scripts have asked for {count} undeclared keys of other owners since its start, and cannot reach them"
+            ),
+            format!("give the keys of each script a common hash tag{option}"),
+        );
+    }
     if figures.foreign_keys_kept > 0 {
         found.warning(
             address,

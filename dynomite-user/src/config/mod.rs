@@ -116,6 +116,7 @@ pub struct Config {
     pub read_repairs_enabled: bool,
     pub read_failover: ReadFailover,
     pub split_transactions: bool,
+    pub strict_script_keys: bool,
 
     pub local_peer_connections: usize,
     pub remote_peer_connections: usize,
@@ -292,6 +293,7 @@ impl Config {
             read_repairs_enabled: false,
             read_failover: ReadFailover::Racks,
             split_transactions: false,
+            strict_script_keys: false,
             local_peer_connections: 0,
             remote_peer_connections: 0,
             conn_msg_rate: 0,

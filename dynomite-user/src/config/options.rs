@@ -314,6 +314,10 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                  messages of different parts arrive in any order. With the log, BLPOP, BRPOP, BZPOPMIN and BZPOPMAX \
                  may also span owners: the node polls all but the first ten times a second.",
                 |config, value| config.split_transactions = value.flag();
+            "strict_script_keys" Flag, Is("false"),
+                "With the log, a script gets an error for a key of another owner that it has not declared, as in Redis \
+                 Cluster. Otherwise it uses that key at the wrong datastore. `dynomite init` sets this.",
+                |config, value| config.strict_script_keys = value.flag();
         },
     ),
     (

@@ -68,6 +68,7 @@ impl ModeEnvironment for Cluster {
             databases: config.served_databases(),
             has_default_databases: config.databases.is_none() && config.served_databases().count > 1,
             partitioner: config.partitioner.clone(),
+            refuses_foreign_keys: config.strict_script_keys,
             bytes_max: config.log_bytes_max,
             keys_per_second: config.heal_keys_per_second,
             adopts_keys: config.replication == Replication::Log,

@@ -78,7 +78,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let known = plan.nodes.len();
     plan.add(&args.racks)?;
     if before.is_none() {
-        plan.require_log();
+        plan.choose_defaults();
     }
     ensure!(!plan.nodes.is_empty(), "a cluster needs hosts, such as dc1/rack1=10.0.1.1,10.0.1.2");
     ensure!(plan.nodes.len() > known || args.set.is_empty(), "--set is for new nodes, and no host is new");

@@ -12,6 +12,67 @@ fn keys_of(cluster: &Cluster, member: usize, prefix: &str) -> impl Iterator<Item
     (0..).map(move |number| format!("{prefix}{number}")).filter(move |key| cluster.owners(key)[0] == member)
 }
 
+const NOT_LOCAL: &str = "ERR Script attempted to access a non local key";
+
+#[test]
+fn undeclared_keys_of_another_owner_are_counted_and_their_prefix_is_named() {
+    let Some(cluster) = Cluster::start(at_quorum(Shape::log(1, 2, 2))) else { return };
+    cluster.until_led();
+    let (mut client, tags) = (cluster.client(0), keys_of(&cluster, 0, "app:tags:").next().unwrap());
+    let [own, other] = [0, 1].map(|member| keys_of(&cluster, member, "app:item:").next().unwrap());
+    let library =
+        "#!lua name=l\nredis.register_function('f', function(_, args) return {#args, redis.call('GET', args[1])} end)";
+    assert_eq!(client.call(["FUNCTION", "LOAD", library]).text(), "l");
+    assert_eq!(client.call(["MSET", &own, "1", &other, "1"]), Value::ok());
+    let script = "redis.call('PUBLISH', ARGV[1] .. 'news', 1) return redis.call('DEL', KEYS[1], unpack(ARGV))";
+    assert_eq!(client.call(["EVAL", script, "1", &tags, &own, &other]), Value::Integer(1));
+    assert_eq!(client.call(["FCALL", "f", "1", &tags, &other]).elements(), [Value::Integer(1), Value::Null]);
+    let count = |member: &Member| {
+        let info: serde_json::Value = serde_json::from_str(&member.node.get("/info")).unwrap();
+        info["log"]["foreign_script_keys"].as_u64().unwrap()
+    };
+    until("both uses are counted", || cluster.members.iter().map(count).sum::<u64>() == 2);
+    let (_, text, _) = admin(cluster.members[0].place.host, "check");
+    assert!(text.contains("undeclared keys of other owners") && text.contains("hash_prefixes: ['app:']"), "{text}");
+    cluster.until_equal();
+}
+
+#[test]
+fn strict_script_keys_refuses_exactly_the_keys_of_other_owners() {
+    for options in ["hash_tag: '{}';hash_prefixes: ['rq:']", "hash: redis_cluster", "hash: md5;hash_tag: '{}'"] {
+        let shape = options.split(';').fold(at_quorum(Shape::log(1, 2, 2)), Shape::line);
+        let Some(cluster) = Cluster::start(shape.line("strict_script_keys: true")) else { return };
+        cluster.until_led();
+        let (mut client, mut datastore) = (cluster.client(0), cluster.datastores().remove(0));
+        let names = (0..40).map(|number| "k\u{e9}y:".repeat(number % 4) + &(number * number * 7).to_string());
+        let names: Vec<String> =
+            names.chain(["{a}1", "x{a}", "{}a", "{a", "rq:1", "rq:{b}", ""].map(String::from)).collect();
+        names
+            .iter()
+            .map(String::as_str)
+            .chain(["a"])
+            .for_each(|key| assert_eq!(client.call(["SET", key, "v"]), Value::ok()));
+        cluster.until_equal();
+        let mut is_first_nodes = |key: &str| datastore.call(["EXISTS", key]) == Value::Integer(1);
+        for key in &names {
+            let is_allowed = match options.contains("md5") {
+                true => key.contains("{a}"),
+                false => is_first_nodes(key) == is_first_nodes("a"),
+            };
+            for (command, call) in [("EVAL", "call('STRLEN', "), ("EVAL_RO", "pcall('EXISTS', KEYS[1], ")] {
+                let reply = client.call([command, &format!("return redis.{call}ARGV[1])"), "1", "a", key]);
+                let is_refused = reply.text().starts_with(NOT_LOCAL);
+                assert!(reply.is_error() == is_refused && is_refused != is_allowed, "{options} {key}: {reply:?}");
+            }
+        }
+        let other = names.iter().find(|key| is_first_nodes(key) != is_first_nodes("a")).unwrap();
+        let script = "redis.call('SET', KEYS[1], 'before') redis.call('RENAME', KEYS[1], ARGV[1])";
+        assert!(client.call(["EVAL", script, "1", "a", other]).text().starts_with(NOT_LOCAL));
+        assert_eq!(client.ask("GET a").text(), "before");
+        cluster.until_equal();
+    }
+}
+
 #[test]
 fn cleanup_deletes_only_what_the_owner_has() {
     for (shape, has_log) in [(Shape::log(1, 2, 2), true), (Shape::redis(1, 2, 2), false)] {

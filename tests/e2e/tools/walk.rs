@@ -84,6 +84,7 @@ fn a_new_cluster_with_several_racks_requires_the_log_and_added_hosts_follow_thei
         }
         for file in ["a", "c"].map(|host| fs::read_to_string(root.path().join(host).join("dynomite.yml")).unwrap()) {
             assert_eq!(file.lines().map(str::trim).find(|line| line.starts_with("replication")), line, "{first}");
+            assert_eq!(file.contains("strict_script_keys: true"), !first.contains("data_store=1"), "{file}");
         }
     }
 }
@@ -96,6 +97,6 @@ fn a_cluster_file_of_format_1_gets_a_node() {
     run(Path::new("unused"), &format!("init {} d/r2=c", root.path().display()), 0);
     let [file, seeds] = ["c/dynomite.yml", "c/seeds"].map(|name| fs::read_to_string(root.path().join(name)).unwrap());
     assert!(file.contains("cluster_name: sample\n") && file.contains("timeout: 900\n"), "{file}");
-    assert!(!file.contains("replication"), "{file}");
+    assert!(!file.contains("replication") && !file.contains("strict_script_keys"), "{file}");
     assert_eq!(seeds, "a:8101:r1:d:0\nc:8101:r2:d:0\n");
 }

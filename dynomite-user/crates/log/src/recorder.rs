@@ -4,6 +4,7 @@
 //! The prefix stands on the script's first line, or on the line behind its `#!`, so line numbers in errors stay right.
 
 mod forms;
+pub mod owners;
 mod records;
 
 use std::collections::{HashMap, HashSet};
@@ -46,11 +47,13 @@ impl Recorder {
         let prefix = |tail: &str| {
             let record = include_str!("recorder/record.lua").replace("@GENERAL@", include_str!("recorder/general.lua"));
             let record = record.replace("@REMOVED@", removals::FUNCTION);
+            let record = record.replace("@OWNERS_FUNCTION@", &owners::function());
             let lines = record.lines().chain(tail.lines()).map(str::trim);
             let text = lines.filter(|line| !line.starts_with("--")).collect::<Vec<_>>().join(" ");
             let text = text
                 .replace("@OWN_DATABASE@", &settings.own_database().to_string())
                 .replace("@LIST@", &settings.own_key("recording"))
+                .replace("@OWNERS@", owners::OWNERS)
                 .replace("@FORBIDS@", FORBIDS)
                 .replace("@DATACENTER@", DATACENTER)
                 .replace("@STOPPED@", STOPPED)
@@ -160,6 +163,13 @@ fn unwrap(text: &[u8]) -> Vec<u8> {
 /// Returns the texts of the libraries in a reply to FUNCTION LIST WITHCODE.
 pub fn libraries(reply: &[u8]) -> Vec<&[u8]> {
     Value::of(reply).list().iter().filter_map(|library| library.list().last()?.text()).collect()
+}
+
+/// Returns the names of their functions.
+pub fn functions(reply: &[u8]) -> HashSet<Vec<u8>> {
+    let reply = Value::of(reply);
+    let functions = reply.list().iter().flat_map(Value::list).flat_map(Value::list);
+    functions.filter_map(|function| Some(function.list().get(1)?.text()?.to_ascii_lowercase())).collect()
 }
 
 /// Returns those of them that have the recorder, without it.

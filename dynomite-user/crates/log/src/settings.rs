@@ -17,6 +17,8 @@ pub struct Settings {
     /// The configuration does not say how many databases are served, so `ONLY_FIRST_DATABASE` counts.
     pub has_default_databases: bool,
     pub partitioner: Partitioner,
+    /// A script gets an error for an undeclared key of another shard.
+    pub refuses_foreign_keys: bool,
     /// The first commands of a connection to the datastore. Each has one reply.
     pub greeting: Vec<Vec<u8>>,
     /// The limit of the entries of all shards in memory. The files have the same entries.
@@ -46,6 +48,7 @@ impl Default for Settings {
             databases: Databases::default(),
             has_default_databases: false,
             partitioner: Partitioner::default(),
+            refuses_foreign_keys: false,
             greeting: Vec::new(),
             bytes_max: 256 << 20,
             keys_per_second: 25_000,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::loss::Loss;
 use crate::position::NodeId;
+use crate::recorder::owners::ForeignKeys;
 use crate::version::Version;
 
 /// Totals since the start of the process.
@@ -29,6 +30,7 @@ pub struct Counts {
     pub shortfalls: u64,
     /// Keys that were deleted because other nodes own them now.
     pub keys_deleted: u64,
+    pub foreign_keys: ForeignKeys,
 }
 
 impl Counts {
@@ -48,6 +50,7 @@ impl Counts {
         self.rebuilds += other.rebuilds;
         self.shortfalls += other.shortfalls;
         self.keys_deleted += other.keys_deleted;
+        self.foreign_keys.add(&other.foreign_keys);
     }
 }
 

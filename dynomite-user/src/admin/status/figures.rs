@@ -31,6 +31,8 @@ pub struct Figures {
     pub mismatches: Vec<String>,
     /// The keys of other owners that the last cleanup has kept.
     pub foreign_keys_kept: u64,
+    /// The undeclared keys of other owners that scripts have used, and the values for `hash_prefixes` that cover them.
+    pub foreign_script_keys: (u64, String),
 }
 
 /// How far a node is that gets its data from a replica.
@@ -80,6 +82,10 @@ impl Figures {
             unconfirmed: number(&info["membership"], "unconfirmed"),
             mismatches: mismatches.map(str::to_owned).collect(),
             foreign_keys_kept: of_node("foreign_keys_kept"),
+            foreign_script_keys: (
+                number(&info["log"], "foreign_script_keys"),
+                info["log"]["foreign_script_prefixes"].as_str().unwrap_or_default().to_owned(),
+            ),
         })
     }
 }

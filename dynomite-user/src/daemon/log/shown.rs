@@ -127,6 +127,12 @@ impl Sections for ShownLog {
         section.gauge("keys_in_doubt", "keys that wait for an image or a copy", status.keys_in_doubt as u64);
         section.gauge("keys_refused", "keys whose value the datastore refuses", status.keys_refused as u64);
         let counts = &status.counts;
+        let prefixes: Vec<String> = counts.foreign_keys.prefixes.iter().map(|prefix| format!("'{prefix}'")).collect();
+        section.text(
+            "foreign_script_prefixes",
+            "values for hash_prefixes that cover foreign_script_keys",
+            prefixes.join(", "),
+        );
         for (name, help, count) in [
             ("batches", "transactions on the datastore", counts.batches),
             ("entries_made", "entries of this replica", counts.entries_made),
@@ -143,6 +149,11 @@ impl Sections for ShownLog {
             ("rebuilds", "rebuilds of the datastore that have begun", counts.rebuilds),
             ("shortfalls", "times that the datastore had under half of the other replicas' keys", counts.shortfalls),
             ("keys_deleted", "keys that were deleted because other nodes own them", counts.keys_deleted),
+            (
+                "foreign_script_keys",
+                "undeclared keys of other owners that scripts have used or were refused",
+                counts.foreign_keys.count,
+            ),
         ] {
             section.counter(name, help, count);
         }

@@ -132,14 +132,17 @@ impl Plan {
         turns.scan(known, |start, turn| Some(std::mem::replace(start, *start + turn.len())..*start))
     }
 
-    /// Gives a new cluster `replication: log` if it can have the log. Later nodes get the options of the first ones.
-    pub fn require_log(&mut self) {
+    /// Gives a new cluster the options that must not change an existing one. Later nodes get the options of the first ones.
+    pub fn choose_defaults(&mut self) {
         // The option may have any of the spellings of a flag.
         let first =
             self.nodes.first().and_then(|node| config::check(&self.configuration(node, None, Path::new("/"))).ok());
         let repairs_reads = first.is_some_and(|first| first.config.read_repairs_enabled);
         if self.racks().len() > 1 && !self.has_memcached() && !repairs_reads {
             self.options.entry("replication".to_owned()).or_insert_with(|| "log".to_owned());
+        }
+        if !self.has_memcached() {
+            self.options.entry("strict_script_keys".to_owned()).or_insert_with(|| "true".to_owned());
         }
     }
 

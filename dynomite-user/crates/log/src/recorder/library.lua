@@ -6,7 +6,7 @@ local function dyno_wrap(callback)
       setmetatable(dyno_redis, {__index = redis})
       setmetatable(dyno_globals, {__index = _G})
     end
-    return dyno_run(arguments, function() return callback(keys, arguments) end)
+    return dyno_run(keys, arguments, function() return callback(keys, arguments) end)
   end
 end
 dyno_redis.register_function = function(first, callback, ...)

@@ -36,11 +36,17 @@ local function dyno_general()
   end
   return dyno_built
 end
+@OWNERS_FUNCTION@
+local dyno_check_owners, dyno_suspects
 -- Runs a script, and pushes its records at once, also after an error. The SELECT of a script ends with it.
-local function dyno_run(arguments, script)
+local function dyno_run(keys, arguments, script)
   dyno_records, dyno_count, dyno_elements, dyno_stop = {}, 0, {}, nil
   dyno_forbidden = arguments[#arguments] == '@FORBIDS@' and table.remove(arguments) and table.remove(arguments)
   dyno_datacenter = arguments[#arguments] == '@DATACENTER@' and table.remove(arguments) and table.remove(arguments)
+  dyno_check_owners, dyno_suspects = nil, nil
+  if arguments[#arguments] == '@OWNERS@' and table.remove(arguments) then
+    dyno_check_owners, dyno_suspects = dyno_owners(table.remove(arguments), keys)
+  end
   local is_done, result = xpcall(script, function(problem) return dyno_general().locate(problem) end)
   if dyno_count > 0 then dyno_pack() end
   local elements, count = dyno_elements, #dyno_elements
@@ -48,6 +54,11 @@ local function dyno_run(arguments, script)
   if count > 0 then redis.call('SELECT', '@OWN_DATABASE@') end
   -- `unpack` is limited to about 8000 values.
   for at = 1, count, 4000 do redis.call('RPUSHX', '@LIST@', unpack(elements, at, count < at + 4000 and count or at + 3999)) end
+  -- The datastore refuses this in a read-only script.
+  if dyno_suspects and dyno_suspects[1] then
+    redis.call('SELECT', '@OWN_DATABASE@')
+    redis.pcall('RPUSHX', '@LIST@', '\193' .. table.concat(dyno_suspects))
+  end
   if dyno_stop then return dyno_stop end
   if not is_done then error(result, 0) end
   return result
@@ -58,6 +69,8 @@ local function dyno_recording(throws)
     local ask, name, key, first, second, _, fourth = redis.call, ...
     local call, form = throws and ask or redis.pcall, dyno_forms[name]
     if dyno_forbidden then dyno_general().check(...) end
+    local refusal = dyno_check_owners and dyno_check_owners(...)
+    if refusal then return throws and error(refusal) or refusal end
     if form == 'r--' or name == nil then return call(...) end
     local probe, reply, record
     if type(key) ~= 'string' or dyno_datacenter and form == '1~2' then

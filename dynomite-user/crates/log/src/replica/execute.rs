@@ -24,7 +24,7 @@ use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer, move_into, name_in
 use crate::entry::Term;
 use crate::message::Trouble;
 use crate::position::Vector;
-use crate::recorder;
+use crate::recorder::{self, owners};
 use crate::rules::Rule;
 use crate::view::View;
 
@@ -238,7 +238,7 @@ impl Replica {
         let (command, form) = (request.command, Form::of(request));
         if form == Form::Nothing {
             if command.runs_script() {
-                let hidden = self.recorder_arguments(command, call, flight, cx);
+                let hidden = self.recorder_arguments(request, call, flight, cx);
                 return plan_script(request, call, &hidden, flight, cx);
             }
             if command.routing == Routing::Stateful(Stateful::Watch) {
@@ -284,8 +284,14 @@ impl Replica {
     }
 
     /// Returns the last arguments of a script, which only the recorder sees.
-    fn recorder_arguments(&self, command: &Command, call: &Call, flight: &Flight, view: &View) -> Vec<Vec<u8>> {
-        let (mut words, datacenters) = (Vec::new(), view.ring.datacenters());
+    fn recorder_arguments(&self, request: &Request<'_>, call: &Call, flight: &Flight, view: &View) -> Vec<Vec<u8>> {
+        let (mut words, datacenters, command) = (Vec::new(), view.ring.datacenters(), request.command);
+        if let Some(rule) = owners::rule(view)
+            && (command.script != ScriptUse::Function
+                || self.libraries.records(request.argument(1).unwrap_or_default()))
+        {
+            words.extend([rule, owners::OWNERS.into()]);
+        }
         if datacenters > 1 && (command.script != ScriptUse::Function || self.libraries.may_add_entries()) {
             words.extend([format!("{}/{datacenters}", view.members.datacenter).into(), recorder::DATACENTER.into()]);
         }
@@ -336,6 +342,7 @@ impl Replica {
                         let end = length.map_or(recorded, |length| (length as usize).saturating_sub(1));
                         let own = records.get(recorded..end).unwrap_or_default();
                         recorded += own.len();
+                        cx.counts.foreign_keys.record(own, &cx.view);
                         for key in recorder::write_effects(own, self.eviction.evicting(cx), effects) {
                             cx.watches.touch(&database.name(&key));
                             self.mark_dirty(&database.name(&key), Trouble::Differs, cx);

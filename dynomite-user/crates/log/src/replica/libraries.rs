@@ -1,5 +1,7 @@
 //! Makes sure that every function library in the datastore has the recorder. A library without it would write past the log.
 
+use std::collections::HashSet;
+
 use super::copying::Reading;
 use super::flight::Flight;
 use crate::recorder::{self, Recorder};
@@ -8,6 +10,8 @@ use crate::recorder::{self, Recorder};
 pub struct Libraries {
     is_unchecked: bool,
     names_xadd: bool,
+    /// The functions that have the recorder, in lower case.
+    functions: HashSet<Vec<u8>>,
     /// The libraries that must be loaded again with the recorder.
     bare: Vec<Vec<u8>>,
 }
@@ -27,6 +31,10 @@ impl Libraries {
         self.names_xadd
     }
 
+    pub fn records(&self, function: &[u8]) -> bool {
+        self.functions.contains(&function.to_ascii_lowercase())
+    }
+
     /// Returns true while there may be a library without the recorder.
     pub fn plan(&mut self, flight: &mut Flight) -> bool {
         let reloads = std::mem::take(&mut self.bare);
@@ -44,6 +52,7 @@ impl Libraries {
     pub fn on_list(&mut self, reply: &[u8], recorder: &Recorder) {
         let rewrap = |text: &[u8]| Some(recorder.wrap_library(text)).filter(|wrapped| wrapped != text);
         self.bare = recorder::libraries(reply).into_iter().filter_map(rewrap).collect();
+        self.functions = recorder::functions(reply);
         (self.names_xadd, self.is_unchecked) = (recorder::names_xadd(reply), false);
     }
 }

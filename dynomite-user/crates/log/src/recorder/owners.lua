@@ -1,0 +1,84 @@
+-- Finds the keys that a script has not declared, and that may belong to another shard. `owners.rs` writes the rule.
+-- Returns a function that checks a command, and the list of such keys behind the first declared one.
+local function dyno_owners(rule, declared)
+  local own, kinds, suspects, groups, texts = {}, {}, {}, nil, nil
+  for _, key in ipairs(declared) do own[key] = true end
+  -- The same as `Partitioner::group_of`.
+  local function group_of(key)
+    for at = 2, #texts do
+      if string.sub(key, 1, #texts[at]) == texts[at] then return texts[at] end
+    end
+    local open = #texts[1] == 2 and string.find(key, string.sub(texts[1], 1, 1), 1, true)
+    local close = open and string.find(key, string.sub(texts[1], 2), open + 1, true)
+    return close and close > open + 1 and string.sub(key, open + 1, close - 1) or key
+  end
+  local function is_in_shard(group)
+    local kind, size, hash = string.sub(rule, 1, 1), 4294967296, 0
+    local function xor(one, other) return bit.bxor(one, other) % size end
+    -- A number of Lua has 53 bits.
+    local function times(one, other) return (math.floor(one / 65536) * other % 65536 * 65536 + one % 65536 * other) % size end
+    if kind == 'm' then
+      hash = xor(times(0xdeadbeef, #group), #group)
+      for at = 1, #group, 4 do
+        local a, b, c, d = string.byte(group, at, at + 3)
+        local word = a + (b or 0) * 256 + (c or 0) * 65536 + (d or 0) * 16777216
+        if d then
+          word = times(word, 0x5bd1e995)
+          hash = xor(times(hash, 0x5bd1e995), times(xor(word, math.floor(word / 16777216)), 0x5bd1e995))
+        else
+          hash = times(xor(hash, word), 0x5bd1e995)
+        end
+      end
+      hash = times(xor(hash, math.floor(hash / 8192)), 0x5bd1e995)
+      hash = xor(hash, math.floor(hash / 32768))
+    elseif kind == 's' then
+      for at = 1, #group do
+        hash = xor(hash, string.byte(group, at) * 256)
+        for _ = 1, 8 do hash = hash < 32768 and hash * 2 or xor(hash * 2, 0x11021) end
+      end
+      hash = hash % 16384 * 262144
+    else
+      return false
+    end
+    for first, last in string.gmatch(string.match(rule, '^[^;]*'), '(%d+)-(%d+)') do
+      if hash >= tonumber(first) and hash <= tonumber(last) then return true end
+    end
+    return false
+  end
+  local function is_allowed(key)
+    if own[key] == nil then
+      if not groups then
+        groups, texts = {}, {}
+        local at = string.find(rule, ';', 1, true) + 1
+        while at <= #rule do
+          local length, start = string.match(rule, '^(%d+):()', at)
+          texts[#texts + 1], at = string.sub(rule, start, start + length - 1), start + length
+        end
+        for known in pairs(own) do groups[group_of(known)] = true end
+      end
+      local group = group_of(key)
+      own[key] = groups[group] or is_in_shard(group)
+      if not own[key] and #suspects <= @SUSPECTS_MAX@ then
+        local first = tostring(declared[1] or '')
+        suspects[1] = #first .. ':' .. first
+        suspects[#suspects + 1] = #key .. ':' .. key
+      end
+    end
+    return own[key] or string.sub(rule, 1, 1) == 'c'
+  end
+  local function check(name, key, ...)
+    if type(name) ~= 'string' or key == nil or own[key] and select('#', ...) == 0 then return end
+    if not kinds[name] then
+      local word = ' ' .. string.lower(name) .. ' '
+      kinds[name] = string.find('@KEYLESS@', word, 1, true) and 0 or string.find('@SEVERAL_KEYS@', word, 1, true) and 2 or 1
+    end
+    if kinds[name] == 0 or kinds[name] == 1 and own[key] then return end
+    -- An unknown command may begin with another word than a key.
+    local is_refused = false
+    for _, word in ipairs(kinds[name] == 1 and dyno_forms[name] and {tostring(key)} or redis.pcall('COMMAND', 'GETKEYS', name, key, ...)) do
+      is_refused = not is_allowed(word) or is_refused
+    end
+    return is_refused and {err = 'ERR @NOT_LOCAL@'}
+  end
+  return check, suspects
+end
