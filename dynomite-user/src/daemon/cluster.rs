@@ -102,6 +102,8 @@ pub struct ClusterChannels {
     callers: Mutex<BTreeSet<IpAddr>>,
     unconfirmed: AtomicUsize,
     reports: Mutex<MemberReports>,
+    /// The number of the call that no worker has given to the log's writer, and the thread that waits for it.
+    pub(super) own_call: Mutex<Option<(u64, std::sync::mpsc::Sender<dynomite_log::call::Outcome>)>>,
 }
 
 /// Takes complete lists of seeds from a seed provider, from any thread.

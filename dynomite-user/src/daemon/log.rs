@@ -1,6 +1,7 @@
 //! Gives `dynomite_mode`, which decides how the node replicates, its thread, the log's files and the writer's thread.
 
 mod node;
+mod own_keys;
 mod shown;
 pub mod staleness;
 
@@ -118,6 +119,7 @@ impl ModeEnvironment for Cluster {
 struct Writers {
     cluster: Arc<Cluster>,
     io: IoSettings,
+    view: LogView,
     /// `None` while a writer runs.
     prepared: Option<Prepared>,
     ended: Option<Receiver<Prepared>>,
@@ -155,6 +157,10 @@ impl WriterThread for Writers {
     fn refuse_calls(&mut self) {
         self.prepared.iter().for_each(|prepared| answer(&self.cluster, prepared.refuse_commands()));
     }
+
+    fn merge_own_keys(&mut self) {
+        own_keys::merge(self.cluster.clone(), self.view.clone());
+    }
 }
 
 impl LogThread {
@@ -163,8 +169,9 @@ impl LogThread {
         let (chooses, view) = (cluster.control.replication.mode.phase() == Phase::Undecided, LogView::default());
         let shown = ShownLog { cluster: cluster.clone(), status: view.status.clone(), nodes: view.nodes.clone() };
         let log = LogThread { writer: Arc::default(), shown: Arc::new(shown), chooses };
-        let follower = Follower::new(cluster.clone(), jobs, view, start, fills);
-        let mut writers = Writers { cluster, io, prepared: Some(prepared), ended: None, thread: log.writer.clone() };
+        let follower = Follower::new(cluster.clone(), jobs, view.clone(), start, fills);
+        let mut writers =
+            Writers { cluster, io, view, prepared: Some(prepared), ended: None, thread: log.writer.clone() };
         std::thread::Builder::new()
             .name("log-choice".to_owned())
             .spawn(move || follower.run(&mut writers))

@@ -49,6 +49,56 @@ fn a_node_whose_seed_provider_fails_is_unready_until_it_has_its_ring() {
     assert_eq!(cluster.datastores()[2].ask("GET during").text(), "1");
 }
 
+/// Starts the last member anew without its files, its keys and its seeds, and lets it take writes. Then gives it its seeds.
+fn write_alone_and_meet(shape: Shape, lines: &[&str]) -> Option<(Cluster, tempfile::TempDir)> {
+    let (mut cluster, directory) = start_with_files(shape.line("cluster_name: one"))?;
+    assert_eq!(cluster.client(0).ask("MSET old 1 same 1"), Value::ok());
+    cluster.until_equal();
+    let (path, seeds): (_, String) =
+        (directory.path().join("seeds"), cluster.members.iter().map(|member| member.place.seed() + "\n").collect());
+    let (last, others) = cluster.members.split_last_mut()?;
+    // A member that runs would call the node at once.
+    others.iter_mut().for_each(|other| assert_eq!(other.node.stop(), Some(0)));
+    last.node.kill();
+    last.datastore.as_mut()?.restart();
+    let is_kept = |line: &String| !["dyn_seeds:", "- ", "hints_directory"].iter().any(|start| line.starts_with(start));
+    last.node.settings.lines.retain(is_kept);
+    last.node.settings.lines.push("dyn_seed_provider: file_provider".into());
+    last.node.settings.lines.push(format!("dyn_seed_file: {}", path.display()));
+    last.node.restart();
+    until("the node serves alone", || last.node.client().ask("SET same 1") == Value::ok());
+    let mut client = last.node.client();
+    lines.iter().for_each(|line| assert!(!client.ask(line).is_error(), "{line}"));
+    others.iter_mut().for_each(|other| other.node.restart());
+    until("the node has met the log", || last.node.log().contains("ends its plain replication"));
+    std::fs::write(&path, seeds).unwrap();
+    Some((cluster, directory))
+}
+
+#[test]
+fn an_empty_node_that_has_served_alone_gives_the_cluster_its_keys() {
+    let sets: Vec<String> = (0..20).map(|key| format!("SET k{key} v")).collect();
+    let lines = sets.iter().map(String::as_str).chain(["RPUSH list a b", "SET timed v EX 900", "SELECT 1", "INCR n"]);
+    let Some((cluster, _directory)) = write_alone_and_meet(Shape::log(1, 3, 2), &lines.collect::<Vec<_>>()) else {
+        return;
+    };
+    cluster.until_led();
+    cluster.until_equal();
+    let mut client = cluster.client(0);
+    assert_eq!([client.ask("DBSIZE"), client.ask("LLEN list")], [Value::Integer(24), Value::Integer(2)]);
+    assert!(client.ask("TTL timed").integer() > Some(800));
+    assert_eq!(in_second_database(client, "GET n"), "1");
+}
+
+#[test]
+fn a_key_that_both_sides_have_written_waits_for_the_operator() {
+    let Some((cluster, _directory)) = write_alone_and_meet(Shape::log(1, 3, 1), &["MSET old 2 new 2"]) else { return };
+    until_unready(&cluster, "its datastore has other keys");
+    assert!(cluster.members[2].node.log().contains("value of 'old'"));
+    let values = |at: usize| ["old", "new"].map(|key| cluster.datastores()[at].call(["GET", key]).text());
+    until("each side has its value", || [values(0), values(2)] == [["1", "2"], ["2", "2"]]);
+}
+
 #[test]
 fn a_datastore_with_other_keys_makes_only_its_node_unready() {
     let Some((mut cluster, _directory)) = start_with_files(gossiping(2, 1)) else { return };

@@ -5,6 +5,7 @@
 //!
 //! A node whose own trouble rules out the log of its cluster is unready instead, because a plain node would end that log.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dynomite_base::{Moment, lock};
@@ -30,6 +31,7 @@ const REFUSAL_PERIOD: Duration = Duration::from_secs(1);
 const LACKS_RACKS: &str = "its ring has one rack, but its cluster has had several; check its seeds and DNS, or start it \
                            once with replication: plain if the other racks are gone for good";
 const HAS_FOREIGN_KEYS: &str = "its datastore has other keys; empty it, or run `dynomite admin rebuild`";
+const MERGES_KEYS: &str = "it first gives the cluster the keys that it has written alone, which needs a quorum";
 
 /// Returns why `replication: auto` has no log on this ring.
 pub fn ring_objection(topology: &Topology) -> Option<&'static str> {
@@ -264,7 +266,8 @@ impl Chooser<'_> {
         let of_keys = (has_foreign_keys && !is_clusters).then(|| HAD_KEYS.to_owned());
         let why = of_keys.or(members.objection(is_clusters)).or(one_rack.map(str::to_owned));
         why.into_iter().for_each(|why| self.object(why));
-        cluster.shared().mode.set_trouble((has_foreign_keys && is_clusters).then_some(HAS_FOREIGN_KEYS));
+        let trouble = if view.merges_keys.load(Ordering::Relaxed) { MERGES_KEYS } else { HAS_FOREIGN_KEYS };
+        cluster.shared().mode.set_trouble((has_foreign_keys && is_clusters).then_some(trouble));
     }
 
     /// Writes the notes again that a new directory or a restarted datastore lacks.

@@ -44,4 +44,7 @@ pub trait WriterThread {
     fn await_end(&mut self) -> Option<()>;
     /// Fails the waiting calls. They come only from workers that were not idle in time at the end of a log.
     fn refuse_calls(&mut self);
+    /// Lets the next writer give the cluster the datastore's keys, which this node's clients have written. Without this an
+    /// operator must decide about them.
+    fn merge_own_keys(&mut self) {}
 }

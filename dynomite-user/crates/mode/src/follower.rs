@@ -41,13 +41,17 @@ impl Follower {
         let (cluster, settings) = (&*self.to_plain.cluster, &self.to_plain.settings);
         let chooser = Chooser { cluster, start: self.start };
         let mut was_empty = self.choose(writer, &chooser, false)?;
+        // No other rack has given such a node keys.
+        let mut has_only_own_keys = was_empty && cluster.topology().has_one_copy();
         let mut switch = self.to_plain.may_return.then(|| Switch::new(&self.to_plain))?;
         loop {
             let must_choose = || {
                 writer.refuse_calls();
                 rejoin::must_choose_again(cluster, was_empty)
             };
-            match switch.await_log(must_choose)? {
+            let next = switch.await_log(must_choose)?;
+            let merges = std::mem::take(&mut has_only_own_keys);
+            match next {
                 Next::Enter => {
                     // A joining node knows that another rack has data, so it never begins a cluster.
                     let alone_time =
@@ -56,6 +60,9 @@ impl Follower {
                 }
                 Next::Choose => {
                     rejoin::end_plain(&self.to_plain);
+                    if merges {
+                        writer.merge_own_keys();
+                    }
                     was_empty = self.choose(writer, &chooser, true)?;
                 }
             }

@@ -37,7 +37,7 @@ pub fn must_choose_again(cluster: &dyn ModeEnvironment, was_empty: bool) -> bool
     members.has_clusters_log && !members.are_most_lone(true)
 }
 
-/// Ends plain replication at this node alone. Its keys stay, and count as foreign if there are any.
+/// Ends plain replication at this node alone. Its keys stay, and count as foreign until they are merged or given up.
 pub fn end_plain(to_plain: &ToPlain) {
     let (cluster, shared) = (&*to_plain.cluster, to_plain.cluster.shared());
     let (id, place, started) = (cluster.random().max(1), Place::of(cluster.topology().own()), cluster.now());

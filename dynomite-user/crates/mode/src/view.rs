@@ -1,6 +1,7 @@
 //! The names of the log's nodes, and the state of the writer as other threads see it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use dynomite_base::lock;
@@ -14,6 +15,8 @@ pub struct LogView {
     pub status: Arc<Mutex<Status>>,
     /// The members of the writer's ring.
     pub nodes: Arc<Mutex<BTreeMap<NodeId, Node>>>,
+    /// The datastore's foreign keys are on their way to the cluster: see `WriterThread::merge_own_keys`.
+    pub merges_keys: Arc<AtomicBool>,
 }
 
 impl LogView {

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use dynomite_base::{Address, ConfiguredAddress};
+use dynomite_base::{Address, ConfiguredAddress, lock};
 use dynomite_log::call::{Caller, Outcome};
 use dynomite_log::{NodeId, Remainder, Ring, Status};
 use dynomite_mode::NodeOfLog;
@@ -14,6 +14,7 @@ use dynomite_ring::Topology;
 use dynomite_state::caching::CacheNews;
 use dynomite_tls::{Connector, ToMember, reason};
 
+use super::own_keys;
 use crate::daemon::cluster::Cluster;
 use crate::event_loop::ControlMessage;
 use crate::log_writer::Surroundings;
@@ -33,6 +34,11 @@ impl ConnectedNode {
 }
 
 pub fn answer(cluster: &Cluster, mut answers: Vec<(Caller, Outcome)>) {
+    for (caller, outcome) in answers.extract_if(.., |(caller, _)| caller.worker == own_keys::WORKER) {
+        if let Some((_, waiter)) = lock(&cluster.news.own_call).take_if(|(number, _)| *number == caller.number) {
+            let _ = waiter.send(outcome);
+        }
+    }
     while let Some(worker) = answers.first().map(|(caller, _)| caller.worker) {
         let own = answers.extract_if(.., |(caller, _)| caller.worker == worker);
         let own = own.map(|(caller, outcome)| (caller.number, outcome)).collect();
