@@ -210,8 +210,11 @@ fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
                  deleted, and {side}",
                 log.diverged_from
             );
-            let action =
-                "run `dynomite admin resolve` at a node whose keys must stay; that replaces the keys of the other side";
+            let [own, other] = member.report.as_ref().map_or([0, 0], |report| report.figures.diverged_entries);
+            let action = format!(
+                "run `dynomite admin resolve` at a node whose keys must stay: here it discards {other} entries of the other \
+                 side's log, and there {own} of this node's; an entry is one batch of writes"
+            );
             found.problem(address, finding, action);
         } else if log.leader.is_empty() {
             let action = match log.awaited.as_str() {

@@ -64,8 +64,9 @@ pub trait Ring: Send + Sync {
 pub trait Heal: Send + Sync {
     /// Begins, and returns at once. The error gives the reason if that is impossible.
     fn repair(&self, repair: ComparisonJob) -> Result<(), String>;
-    /// Keeps this node's keys against those of diverged replicas. Returns false if there are none.
-    fn resolve(&self) -> bool;
+    /// Keeps this node's keys against those of diverged replicas. Returns false if there are none. The error says that
+    /// another node has the same order.
+    fn resolve(&self) -> Result<bool, String>;
     /// Ends the report of lost writes. Returns false if the node has no log.
     fn accept_loss(&self) -> bool;
     /// Returns a JSON object for each replica that has missed writes.

@@ -318,7 +318,7 @@ pub fn rebuild(admin: &Admin, _: &HttpRequest) -> Handled {
 }
 
 pub fn resolve(admin: &Admin, _: &HttpRequest) -> Handled {
-    if !admin.heal.as_ref().is_some_and(|heal| heal.resolve()) {
+    if !admin.heal.as_ref().map_or(Ok(false), |heal| heal.resolve()).map_err(AccessDenial::Impossible)? {
         let why = "this node reaches no replica that has diverged from it, or not all members run this release yet; \
                    `admin rebuild` at the other side's nodes decides, too";
         return Err(AccessDenial::Impossible(why.to_owned()));

@@ -2,6 +2,7 @@
 
 mod node;
 mod own_keys;
+pub mod resolution;
 mod shown;
 pub mod staleness;
 

@@ -60,7 +60,13 @@ fn check_names_both_sides_of_a_divergence_and_resolve_decides() {
     });
     write(&cluster, 2, "dc_quorum", "served", 1);
     until("the majority has the write", || sizes(&cluster) == [17, 17, 20]);
+    let [own, other] =
+        ["diverged_own_entries", "diverged_other_entries"].map(|name| cluster.members[2].node.stat(name));
+    assert!((20..30).contains(&own) && (16..26).contains(&other), "{own} {other}");
+    assert!(admin(hosts[0], "check").1.contains(&format!("and there {own} of this node's")));
     assert_eq!(admin(hosts[0], "resolve").0, Some(0));
+    let (code, _, error) = admin(hosts[2], "resolve");
+    assert!(code == Some(1) && error.contains("has just got the same order"), "{error}");
     until("the cluster is healthy", || admin(hosts[0], "check").0 == Some(0));
     assert_eq!(sizes(&cluster), [17; 3]);
     let (code, _, error) = admin(hosts[0], "resolve");

@@ -89,6 +89,8 @@ pub struct Status {
     pub diverged_from: Vec<NodeId>,
     /// The writes that no replica has any more, until an operator accepts that.
     pub loss: Loss,
+    /// The entries that only this datastore has, and those that only those replicas have.
+    pub diverged_entries: [u64; 2],
     /// Entries in the log that the datastore does not have yet.
     pub unapplied: u64,
     pub keys_in_doubt: usize,
@@ -117,6 +119,7 @@ impl Status {
         for (all, ids) in [(&mut self.awaited, shard.awaited), (&mut self.diverged_from, shard.diverged_from)] {
             all.extend(ids.into_iter().filter(|id| !all.contains(id)).collect::<Vec<_>>());
         }
+        self.diverged_entries = [0, 1].map(|side| self.diverged_entries[side] + shard.diverged_entries[side]);
         self.is_full |= shard.is_full;
         self.has_wrong_clock |= shard.has_wrong_clock;
         self.has_foreign_keys |= shard.has_foreign_keys;

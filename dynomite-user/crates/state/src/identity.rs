@@ -68,6 +68,8 @@ struct VerifierState {
     refusals: Refusals,
     removals: Removals,
     was_removed_while_running: bool,
+    /// The orders of `admin resolve` that this node announces.
+    resolutions: usize,
     /// The addresses of the nodes that were plain by their own choice in their last handshake, as caller or as callee.
     lone: BTreeSet<String>,
     /// A node of another rack has shown the log of the whole cluster.
@@ -81,6 +83,7 @@ struct VerifiedPeer {
     replicates: Replicates,
     basis: Option<Basis>,
     log_version: u8,
+    is_resolving: bool,
     own_place: NodePlace,
     expects: Expectation,
 }
@@ -119,6 +122,7 @@ impl Handshake {
                 replicates: theirs.replicates.clone(),
                 basis: theirs.basis,
                 log_version: theirs.log_version,
+                is_resolving: theirs.is_resolving,
                 own_place: own.place.clone(),
                 expects: Expectation { check: PlaceCheck::Rack, ..expects.clone() },
             };
@@ -322,6 +326,7 @@ impl VerifierState {
             cluster_id: self.cluster_id.clone(),
             members,
             removals: Some(self.removals.clone()),
+            is_resolving: self.resolutions > 0,
             expects: None,
         }
     }

@@ -29,6 +29,8 @@ pub struct Figures {
     pub unconfirmed: u64,
     /// Why links of this node are refused.
     pub mismatches: Vec<String>,
+    /// The entries that only this node has, and those that only the replicas have that have diverged from it.
+    pub diverged_entries: [u64; 2],
     /// The keys of other owners that the last cleanup has kept.
     pub foreign_keys_kept: u64,
     /// The undeclared keys of other owners that scripts have used, and the values for `hash_prefixes` that cover them.
@@ -81,6 +83,7 @@ impl Figures {
             is_excluded: number(&info["membership"], "excluded") > 0,
             unconfirmed: number(&info["membership"], "unconfirmed"),
             mismatches: mismatches.map(str::to_owned).collect(),
+            diverged_entries: ["diverged_own_entries", "diverged_other_entries"].map(|name| number(&info["log"], name)),
             foreign_keys_kept: of_node("foreign_keys_kept"),
             foreign_script_keys: (
                 number(&info["log"], "foreign_script_keys"),

@@ -41,8 +41,8 @@ impl Heal for HealerThread {
         Ok(())
     }
 
-    fn resolve(&self) -> bool {
-        self.cluster.ask_log(Command::Resolve)
+    fn resolve(&self) -> Result<bool, String> {
+        crate::daemon::log::resolution::resolve(&self.cluster)
     }
 
     fn accept_loss(&self) -> bool {

@@ -93,6 +93,12 @@ impl Sections for ShownLog {
             "when the last of those losses was found, in seconds since 1970",
             status.loss.micros / 1_000_000,
         );
+        for (name, help, entries) in [
+            ("diverged_own_entries", "entries that only this datastore has", status.diverged_entries[0]),
+            ("diverged_other_entries", "entries that only the diverged replicas have", status.diverged_entries[1]),
+        ] {
+            section.gauge(name, help, entries);
+        }
         section.gauge("ready", "1 while the datastore is complete and current", status.obstacle.is_none().into());
         section.gauge(
             "has_leader",

@@ -14,6 +14,15 @@ use crate::view::View;
 const LAG_MAX: Duration = Duration::from_secs(1);
 
 impl Replica {
+    fn diverged_entries(&self, view: &View) -> [u64; 2] {
+        let (own, theirs) = match (self.phase.stage(), self.rivals.lasting(view).next()) {
+            (Stage::SetAside(history), _) => (history, self.store.logged()),
+            (_, Some((_, rival))) => (self.store.logged(), &rival.logged),
+            (_, None) => return [0, 0],
+        };
+        [(own, theirs), (theirs, own)].map(|(one, other)| one.filtered(|origin, _| origin != GENERATION).beyond(other))
+    }
+
     /// Returns why the datastore must not be read, and whether it can execute calls all the same.
     fn obstacle(&self, view: &View) -> Option<(&str, Fitness)> {
         let is_outvoted = || self.is_outvoted(view).then_some(DIVERGED);
@@ -105,6 +114,7 @@ impl Replica {
             has_foreign_keys: matches!(self.phase.stage(), Stage::Foreign),
             diverged_from: self.diverged_from(view),
             loss: self.loss(view),
+            diverged_entries: self.diverged_entries(view),
             unapplied: self.store.logged().beyond(&self.applied),
             keys_in_doubt: self.dirty.len(),
             keys_refused: self.dirty.refused().len(),

@@ -27,6 +27,8 @@ pub struct Hello {
     pub members: BTreeMap<u32, u32>,
     /// `None`: its release knows no removals.
     pub removals: Option<Removals>,
+    /// An operator has just ordered that its keys replace those of diverged replicas.
+    pub is_resolving: bool,
     /// Only in the caller's message.
     pub expects: Option<Expectation>,
 }
@@ -120,7 +122,18 @@ impl Hello {
     }
 
     pub fn payload(&self) -> String {
-        let Hello { profile, replicates, basis, log_version, place, cluster_id, members, removals, expects } = self;
+        let Hello {
+            profile,
+            replicates,
+            basis,
+            log_version,
+            place,
+            cluster_id,
+            members,
+            removals,
+            is_resolving,
+            expects,
+        } = self;
         let log = format!("{LOG_TEXT}{log_version}");
         let expects = expects.as_ref().map(|Expectation { address, place, check }| {
             json!({ "address": address, "place": place.json(), "check": CHECKS[*check as usize].0 })
@@ -149,6 +162,7 @@ impl Hello {
             "cluster_id": cluster_id.to_string(),
             "members": marks_text(members),
             "removals": removals.as_ref().map(Removals::to_string),
+            "is_resolving": is_resolving,
             "expects": expects,
         });
         format!("{value}\n")
@@ -192,6 +206,7 @@ impl Hello {
             cluster_id: ClusterId::parse(value["cluster_id"].as_str()?)?,
             members: marks_of_text(value["members"].as_str()?)?,
             removals: value["removals"].as_str().and_then(Removals::parse),
+            is_resolving: value["is_resolving"] == true,
             expects: if value["expects"].is_null() { None } else { Some(expectation(&value["expects"])?) },
         })
     }

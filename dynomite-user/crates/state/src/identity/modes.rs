@@ -33,6 +33,21 @@ impl Verifier {
         std::mem::take(&mut self.state().has_met_log)
     }
 
+    /// Announces an order of `admin resolve`, and forgets those of earlier handshakes.
+    pub fn begin_resolution(&self) {
+        let mut state = self.state();
+        state.resolutions += 1;
+        state.verified.values_mut().for_each(|peer| peer.is_resolving = false);
+    }
+
+    pub fn end_resolution(&self) {
+        self.state().resolutions -= 1;
+    }
+
+    pub fn is_resolving_at(&self, address: &str) -> bool {
+        self.state().verified.get(address).is_some_and(|peer| peer.is_resolving)
+    }
+
     /// Returns true if this node's mode is the cluster's, and another node is plain by its own choice.
     pub fn outranks_lone_node(&self) -> bool {
         let state = self.state();
