@@ -1,7 +1,6 @@
 //! Deletes keys that the datastore has but this node does not own: the rest of a copy, or what another node of the rack owns now.
 //! Owns: which keys may go. A key stays until its owner is there, and has that key.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
@@ -28,7 +27,6 @@ pub enum CleanupScope {
     All,
 }
 
-/// One pass over the datastore.
 struct Cleanup {
     scope: CleanupScope,
     own: Conversation,
@@ -43,20 +41,14 @@ impl MemberJobs {
         let done = self.clean_up_now(scope);
         match &done {
             Ok(Cleanup { deleted, kept, .. }) => {
-                tracing::info!("{deleted} keys that other nodes of this rack own were deleted");
+                tracing::info!("{deleted} keys that other nodes of this rack own were deleted, and {kept} were kept");
                 self.cluster.stats().set(Stat::foreign_keys_kept, *kept);
-                if *kept > 0 {
-                    tracing::warn!("{kept} such keys stay, because their owners lack them; see dynomite admin check");
-                }
             }
-            Err(why) => {
-                tracing::warn!("the keys of other nodes are not all deleted: {why}; see dynomite admin cleanup");
-            }
+            Err(why) => tracing::warn!("not all keys of other nodes are deleted: {why}; see dynomite admin cleanup"),
         }
         done.is_ok()
     }
 
-    /// Looks at all keys once.
     fn clean_up_now(&self, scope: CleanupScope) -> Result<Cleanup, String> {
         let mut own = self.cluster.datastore().map_err(|error| error.to_string())?;
         // A new owner of an earlier release has not copied the keys of other databases.
@@ -94,7 +86,7 @@ impl MemberJobs {
             let (others, mut foreign) =
                 (self.neighbours_in(&[NodeState::Normal], &topology), BTreeMap::<_, Vec<_>>::new());
             for key in &keys {
-                if let Some(owner) = self.owner_of(key, &topology).filter(|owner| others.contains(owner)) {
+                if let Some(owner) = self.owner_in_rack(key, &topology).filter(|owner| others.contains(owner)) {
                     foreign.entry(owner).or_default().push(&key[..]);
                 }
             }
@@ -135,26 +127,22 @@ impl MemberJobs {
         topology.own_rack().filter(|peer| *peer != PeerId::SELF && topology.node(*peer).is_some_and(fits)).collect()
     }
 
-    /// Returns the owner of a key in this rack.
-    fn owner_of(&self, key: &[u8], topology: &Topology) -> Option<PeerId> {
+    fn owner_in_rack(&self, key: &[u8], topology: &Topology) -> Option<PeerId> {
         let rack = topology.own_datacenter().racks_from_nearest().find(|rack| rack.name == topology.own().rack);
         rack?.continuum.owner(self.cluster.token(key))
     }
 
-    /// Deletes keys of one database and one other owner.
     fn delete(&self, cleanup: &mut Cleanup, (peer, node): (PeerId, &Node), names: &[&[u8]]) -> io::Result<()> {
         let mut spare = names.to_vec();
         if cleanup.scope == CleanupScope::Copies {
             let environment: &dyn Environment = &*self.cluster;
-            let owner = match cleanup.owners.entry(peer) {
-                Entry::Occupied(open) => open.into_mut(),
-                Entry::Vacant(closed) => closed.insert(environment.node(peer, node)?),
-            };
-            spare = existing(owner, names)?;
+            let mut owner = cleanup.owners.remove(&peer).map_or_else(|| environment.node(peer, node), Ok)?;
+            spare = existing(&mut owner, names)?;
             // The log deletes moved keys itself. So a different value is rather one that a script has written here.
             if environment.shared().mode.has_log() {
-                spare = equal(&mut cleanup.own, owner, spare)?;
+                spare = equal(&mut cleanup.own, &mut owner, spare)?;
             }
+            cleanup.owners.insert(peer, owner);
         }
         let deleted = cleanup.own.unlink(&spare)?;
         self.cluster.stats().add(Stat::foreign_keys_deleted, deleted);
