@@ -45,6 +45,8 @@ pub struct DirtyKey {
     is_kept: bool,
     /// The value is a copy, or no other replica has a better one. So a missing key is no sign of an eviction here.
     is_agreed: bool,
+    /// The last probe has found no key.
+    is_absent: bool,
     /// Its image is due at once.
     is_urgent: bool,
     /// Since when no other replica is known to have a better value.
@@ -78,6 +80,10 @@ impl DirtyKey {
 
     pub fn is_agreed(&self) -> bool {
         self.is_agreed
+    }
+
+    pub fn is_absent(&self) -> bool {
+        self.is_absent
     }
 
     pub fn is_urgent(&self) -> bool {
@@ -264,6 +270,7 @@ impl DirtyKeys {
                 awaits_examination: false,
                 is_kept: false,
                 is_agreed: false,
+                is_absent: false,
                 is_urgent: false,
                 unanswered_since: None,
             };
@@ -352,8 +359,9 @@ impl DirtyKeys {
         self.change(key, |dirty| dirty.is_examined = true);
     }
 
-    pub fn set_kept(&mut self, key: &[u8]) {
-        self.change(key, |dirty| dirty.is_kept = true);
+    /// `is_kept`: the origin of the effect has evicted the key.
+    pub fn on_probe(&mut self, key: &[u8], is_absent: bool, is_kept: bool) {
+        self.change(key, |dirty| (dirty.is_absent, dirty.is_kept) = (is_absent, dirty.is_kept || is_kept));
     }
 
     pub fn set_agreed(&mut self, key: &[u8]) {

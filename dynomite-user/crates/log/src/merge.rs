@@ -262,6 +262,7 @@ pub fn may_have_expired(probe: i64, millis: u64) -> bool {
 pub fn judge_probe(here: i64, there: i64, setting: Setting) -> Option<Trouble> {
     let has_deadlines = setting.has_deadlines || setting.may_be_evicted || here >= 0 || there >= 0;
     let has_expired_there = there == ABSENT && may_have_expired(here, setting.millis);
+    let has_passed = u64::try_from(here).is_ok_and(|deadline| deadline <= setting.millis);
     // A key that has lost its deadline by a write is no sign that the key has expired and was created again.
     let is_explained = here == -1 && setting.is_persisted;
     if here == UNPROBED || !Rule::Probe.holds() {
@@ -273,7 +274,7 @@ pub fn judge_probe(here: i64, there: i64, setting: Setting) -> Option<Trouble> {
     } else if setting.is_concurrent && !has_deadlines {
         // One of the concurrent effects has created or removed the key, and the conflict rules cover that.
         None
-    } else if here < there && !is_explained || has_expired_there && !setting.is_concurrent {
+    } else if here < there && !is_explained || has_expired_there && (!setting.is_concurrent || has_passed) {
         Some(Trouble::Lacks)
     } else {
         Some(Trouble::Differs)

@@ -14,7 +14,7 @@ use super::observe::push_dump;
 use super::steps::Step;
 use crate::batch::{Batch, Frames};
 use crate::context::Context;
-use crate::dirty::ANSWER_TIMEOUT;
+use crate::dirty::{ANSWER_TIMEOUT, DirtyKey};
 use crate::effect::{Effect, FUNCTIONS, Head, Kind, Value, integer, move_into};
 use crate::message::{Content, Fitness, Image, Message, Trouble};
 use crate::peers::HEARD_FOR;
@@ -205,9 +205,11 @@ impl Replica {
         self.copying.adapt(images.len(), images.iter().flat_map(|image| &image.dump).map(Bytes::len).sum());
         images.retain(|image| {
             let own = self.dirty.trouble(&image.key);
-            // A value that has got an extension in time is better than one that has expired before it.
-            let has_survived =
-                image.dump.is_some() && image.extended_to == 0 && self.dirty.extended_to(&image.key) != 0;
+            // A value that has got an extension in time is better than one that has expired before it. So is any value that ends
+            // by itself, if this replica has none.
+            let is_in_time = image.extended_to == 0 && self.dirty.extended_to(&image.key) != 0;
+            let is_only = image.deadline.is_some() && self.dirty.get(&image.key).is_some_and(DirtyKey::is_absent);
+            let has_survived = image.dump.is_some() && (is_in_time || is_only);
             // The sender may have evicted a key that has got such an extension, and a third replica may have kept it.
             let is_extended = own == Some(Trouble::Lacks) && cx.wall_micros / 1000 < self.dirty.extended_to(&image.key);
             let may_be_evicted = image.dump.is_none() && is_extended && self.eviction.may_have_evicted();

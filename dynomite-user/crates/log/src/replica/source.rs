@@ -311,9 +311,13 @@ impl Replica {
         let mut floor = survey.unmarked.clone();
         if let Some(marker) = &survey.marker {
             // A former leader's datastore also has its last decisions, which other logs would deliver again.
-            let is_void =
-                |last: Executed| self.store.get(last.stream, last.number).is_some_and(|one| !last.includes(one));
-            floor.join(&if marker.executed.is_some_and(is_void) { marker.applied.clone() } else { marker.reached() });
+            floor.join(&marker.applied);
+            if let Some(last) = marker.executed {
+                let is_void =
+                    |number: &u64| self.store.get(last.stream, *number).is_some_and(|one| !last.includes(one));
+                let first_void = (marker.applied.get(last.stream) + 1..=last.number).find(is_void);
+                floor.raise(last.stream, first_void.map_or(last.number, |number| number - 1));
+            }
         }
         if self.store.floor().get(GENERATION) > 0 {
             floor.set(GENERATION, 0);

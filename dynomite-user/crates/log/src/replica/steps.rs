@@ -10,7 +10,7 @@ use super::flight::Flight;
 use crate::batch::Frames;
 use crate::context::Context;
 use crate::effect::forms::is_repeated_change;
-use crate::effect::{UNPROBED, integer};
+use crate::effect::{ABSENT, UNPROBED, integer};
 use crate::merge::{Setting, has_kept, judge_probe, may_have_expired};
 use crate::message::{Image, Trouble};
 
@@ -76,9 +76,7 @@ impl Replica {
             // During a rebuild this replica's value is not as good as the origin's.
             self.mark_dirty(key, if self.phase.is_whole() { trouble } else { Trouble::Tainted }, cx);
         }
-        if has_kept(here, there, setting) {
-            self.dirty.set_kept(key);
-        }
+        self.dirty.on_probe(key, here == ABSENT, has_kept(here, there, setting));
         if let Some(deadline) = extension {
             let is_alive = here == there && self.phase.is_whole() || here == FAR;
             let is_late = !is_alive && may_have_expired(there, cx.wall_micros / 1000);
