@@ -84,7 +84,8 @@ mod tests {
 
     #[test]
     fn one_richer_replica_is_a_witness_only_with_further_evidence() {
-        let cases: [(u64, u64, bool, &[u64], &[u64]); 10] = [
+        type Case = (u64, u64, bool, &'static [u64], &'static [u64]);
+        let cases: [Case; 10] = [
             (0, 0, false, &[1000, 1000], &[0, 1]),
             (499, 499, false, &[1000, 1000], &[0, 1]),
             (500, 1000, false, &[1000, 1000], &[]),
