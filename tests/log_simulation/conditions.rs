@@ -103,3 +103,29 @@ fn read_after_failover() -> String {
 fn a_new_leader_has_the_writes_that_were_acknowledged_in_each_datacenter() {
     assert_eq!(with_and_without(Rule::Awaited, read_after_failover), ["$3\r\nnew\r\n", "$3\r\nold\r\n"]);
 }
+
+#[test]
+fn a_call_at_dc_one_follows_a_quorum_write_also_at_a_replica_that_lags() {
+    let replies = with_and_without(Rule::After, || {
+        let mut world = cluster(&[3], false);
+        // The first of the other racks takes the calls, so that one must not lead.
+        if leader_among(&world, 0..3) == 0 {
+            world.kill(0, true);
+            world.run(1000);
+            world.start(0);
+            world.run(3000);
+        }
+        let leader = leader_among(&world, 1..3);
+        let node = 3 - leader;
+        world.cuts.insert((leader, 0));
+        world.send(node, 0, &words("DYNO_CONFIG:CONN_CONSISTENCY dc_quorum"));
+        world.send(node, 0, &words("INCR n"));
+        world.run(20);
+        world.nodes[node].is_datastore_up = false;
+        world.disconnect(node);
+        world.send(node, 1, &words("INCR n"));
+        world.run(2000);
+        replies(&mut world, 1)
+    });
+    assert_eq!(replies, [":2\r\n", ":1\r\n"]);
+}

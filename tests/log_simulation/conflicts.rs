@@ -2,8 +2,8 @@
 
 use dynomite_tests::resp::words;
 
-use crate::histories::cluster;
-use crate::shards::keys;
+use crate::histories::{cluster, isolate};
+use crate::shards::{ask, keys};
 
 /// One datacenter counts, removes the element and counts again. The other one has removed the element in between.
 #[test]
@@ -20,4 +20,19 @@ fn an_increment_that_was_removed_stays_removed_beside_a_later_removal() {
         let millis = world.wall_millis(0);
         assert_eq!(world.nodes[0].datastore.ask(&[read.as_bytes(), b"k", b"m"], millis), ["32"], "{add}");
     }
+}
+
+/// The other datacenter gives the key a deadline, empties it and creates it again. A later write overwrites all three updates.
+#[test]
+fn a_creation_that_is_overwritten_still_ends_the_earlier_deadline_everywhere() {
+    let mut world = cluster(&[1, 1], false);
+    ask(&mut world, 0, 0, "ZADD k 1 m");
+    isolate(&mut world, 0);
+    for line in ["PEXPIRE k 600000", "ZREM k m", "ZADD k 2 m"] {
+        ask(&mut world, 0, 0, line);
+    }
+    ask(&mut world, 1, 1, "ZADD k 3 m");
+    world.cuts.clear();
+    // This also compares the deadlines.
+    assert_eq!(keys(&mut world), ["k"]);
 }

@@ -58,6 +58,11 @@ pub const KNOWN: &[Known] = &[
         example: Some((&[Feature::Flushes], &[Fault::FlushKeys], 0)),
     },
     cost(
+        "entries are sent again",
+        "Entries that are still on a slow link are fetched again, or sent by a new leader because heartbeats have waited behind them.",
+        &[Kind::Cost(Cause::Resends)],
+    ),
+    cost(
         "whole keys are copied",
         "A write of one member, or RENAME, copies its whole key.",
         &[Kind::Cost(Cause::WholeKeyCopies)],
@@ -96,12 +101,13 @@ impl Evidence<'_> {
     }
 
     /// Returns true if each shard has noticed each flush of its datastore, and no request has met the key since the first one.
+    /// A further shortfall is that of a replica which was rebuilt from a flushed one.
     fn is_at_rest_in_noticed_flushes(&self) -> bool {
         let flushes = || self.run.injected.iter().filter(|one| one.fault == Fault::FlushKeys).map(|one| one.at);
         let all = || self.run.world.nodes.iter().filter_map(|node| Some(node.writer.as_ref()?.status()));
         let shards = all().map(|status| status.shards).max().unwrap_or(1);
         let last = self.key.and_then(|case| case.key.history.iter().map(Request::ended).max()).unwrap_or(u64::MAX);
-        all().map(|status| status.counts.shortfalls).sum::<u64>() >= (flushes().count() * shards) as u64
+        all().map(|status| status.counts.shortfalls).sum::<u64>() == (flushes().count() * shards) as u64
             && flushes().all(|at| last.saturating_add(1000) < at)
     }
 

@@ -41,6 +41,18 @@ fn a_large_decision_is_sent_once_also_on_a_limited_link() {
     assert_eq!(cause_of_set(500_000, Some(1_250_000)), None);
 }
 
+#[test]
+fn a_fetch_is_repeated_while_its_answer_is_on_a_limited_link() {
+    let mut world = start(&[5]);
+    world.nodes.iter_mut().for_each(|node| node.bandwidth = Some(500_000));
+    world.kill(2, true);
+    world.send(0, 0, &request(["SET", "k", &"x".repeat(3_000_000)]));
+    world.run(8000);
+    world.start(2);
+    world.run(20_000);
+    assert_eq!(cause(&mut world), Some(Cause::Resends));
+}
+
 /// Fills a sorted set, and then sends a request through the first and the last node, every 50 ms.
 fn cause_of_writes(racks: &[usize], members: usize, line: impl Fn(usize) -> String) -> Option<Cause> {
     let mut world = start(racks);

@@ -112,13 +112,21 @@ pub struct Merged {
     pub differs: bool,
     /// The key has expired here too early.
     pub lacks: bool,
+    /// The effect is skipped, but has begun a life without a deadline at its origin. So the key needs a probe all the same.
+    pub is_skipped_creation: bool,
 }
 
 impl Merged {
     pub fn unopposed(entry: &Entry, effect: Effect) -> Merged {
         let setting = Setting { millis: entry.millis(), ..Setting::default() };
         let ending = Ending::certain(&effect);
-        Merged { effects: SmallVec::from_buf([(effect, ending)]), setting, differs: false, lacks: false }
+        Merged {
+            effects: SmallVec::from_buf([(effect, ending)]),
+            setting,
+            differs: false,
+            lacks: false,
+            is_skipped_creation: false,
+        }
     }
 
     /// The key may have got concurrent writes that no history shows: a flush, or the effects of dropped entries.
@@ -175,7 +183,8 @@ impl History {
             is_persisted,
             millis: entry.millis(),
         };
-        let mut merged = Merged { effects: SmallVec::new(), setting, differs: false, lacks: false };
+        let mut merged =
+            Merged { effects: SmallVec::new(), setting, differs: false, lacks: false, is_skipped_creation: false };
         if self.overwritten > stamp && Rule::Skip.holds() {
             return merged;
         }
@@ -226,7 +235,9 @@ impl History {
         };
         let overwriters = overwriters_of(&effect);
         let kept = effect.keeping(|element| !has_later(element, overwriters) || !Rule::Skip.holds());
-        let Some(effect) = kept.filter(|_| class != Class::Deadline) else { return merged };
+        let Some(effect) = kept.filter(|_| class != Class::Deadline) else {
+            return Merged { is_skipped_creation: effect.head.probe == ABSENT && effect.may_create(), ..merged };
+        };
         merged.effects.push((effect.clone(), ending));
         // A change of the functions overwrites a library or all of them, and has the same result when it is repeated.
         if effect.key == FUNCTIONS {

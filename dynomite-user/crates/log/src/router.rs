@@ -21,7 +21,7 @@ use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::{PopFrom, Replay, ScriptUse};
 
 use crate::batch::each_request;
-use crate::call::{Call, Caller, Failure, Level, Outcome, Replies};
+use crate::call::{Call, Caller, Failure, Outcome, Replies};
 use crate::context::{Context, Event};
 use crate::effect::name_in;
 use crate::entry::Term;
@@ -219,7 +219,7 @@ impl Router {
         // The replica that executes the call must have the earlier writes of its client, and whatever has woken a blocking command.
         let mut after = task.route.as_ref().and_then(Route::after).cloned().unwrap_or_default();
         if let (Choice::Final(..) | Choice::Home(_), Some(replica)) = (choice, replica) {
-            after.join(&replica.available_part(self.acknowledged.entries()));
+            after.join(&replica.available_part(self.acknowledged.before(task.call.level)));
         }
         if let (Choice::Execute(_) | Choice::Final(..), Some(replica)) = (choice, replica) {
             if task.call.is_cached && matches!(choice, Choice::Final(..)) {
@@ -288,8 +288,8 @@ impl Router {
 
     fn finish(&mut self, number: u64, outcome: Outcome, applied: Vector, cx: &mut Context) {
         let Some(task) = self.close(number, cx) else { return };
-        if outcome.is_ok() && task.call.has_writes && task.call.level == Level::One && task.is_acknowledged_here() {
-            self.acknowledged.add(&applied);
+        if outcome.is_ok() && task.call.has_writes && task.is_acknowledged_here() {
+            self.acknowledged.add(task.call.level, &applied);
         }
         // The client learns the cause that its operator can remove.
         let outcome = outcome.map_err(|failure| match failure {

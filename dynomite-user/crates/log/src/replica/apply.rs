@@ -175,7 +175,11 @@ impl Replica {
             flight.steps.push(Step::Raise(key.clone(), Trouble::Lacks));
         }
         let bare = flight.batch.select_for(key);
-        for (number, Merged { effects, setting, .. }) in sequence.iter().enumerate() {
+        for (number, Merged { effects, setting, is_skipped_creation, .. }) in sequence.iter().enumerate() {
+            if *is_skipped_creation {
+                flight.batch.push_words(&[b"PEXPIRETIME", bare]);
+                flight.steps.push(Step::Probe { key: key.clone(), there: ABSENT, setting: *setting, extension: None });
+            }
             for (at, (effect, ending)) in effects.iter().enumerate() {
                 let behind = effects[at + 1..].iter().chain(sequence[number + 1..].iter().flat_map(|one| &one.effects));
                 let keeps_alive = (effect.head.deadline.is_some() || ending.is_some()) && is_extended(behind);

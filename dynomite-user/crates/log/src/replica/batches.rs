@@ -183,7 +183,9 @@ impl Replica {
             // The batch has met wrong data. Other replicas execute its calls, and the rebuild removes its effects here.
             if cx.others().next().is_some() {
                 // With an empty entry in the log, the marker claims no write that a rebuild would have to keep.
-                if let Some(entry) = flight.entry.filter(|_| !flight.decides()) {
+                if let Some(entry) =
+                    flight.entry.filter(|_| !flight.decides() || flight.term == self.election.led_term())
+                {
                     self.make_entry(&flight, entry, Bytes::new(), &[], cx);
                 }
                 return flight.return_jobs(Event::Voided, cx);

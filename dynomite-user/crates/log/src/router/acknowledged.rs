@@ -1,7 +1,8 @@
-//! The writes that this node has acknowledged at `Level::One`. A leader need not have them, and no later call may overtake them.
+//! The writes that this node has acknowledged. No later call may overtake them, whichever replica executes it.
 
 use std::collections::BTreeMap;
 
+use crate::call::Level;
 use crate::message::Fitness;
 use crate::position::{NodeId, Vector};
 use crate::rules::Rule;
@@ -10,18 +11,24 @@ use crate::view::View;
 
 #[derive(Clone, Default)]
 pub struct Acknowledged {
-    entries: Vector,
+    /// Those of `Level::One`, which a leader need not have, and all of them.
+    plain: Vector,
+    all: Vector,
     /// In the oldest version: those that another replica has acknowledged first, and names in its later calls.
     through: BTreeMap<NodeId, Vector>,
 }
 
 impl Acknowledged {
-    pub fn entries(&self) -> &Vector {
-        &self.entries
+    /// Returns the entries that a call of this level must name.
+    pub fn before(&self, level: Level) -> &Vector {
+        if level == Level::One { &self.all } else { &self.plain }
     }
 
-    pub fn add(&mut self, entries: &Vector) {
-        self.entries.join(entries);
+    pub fn add(&mut self, level: Level, entries: &Vector) {
+        self.all.join(entries);
+        if level == Level::One {
+            self.plain.join(entries);
+        }
     }
 
     /// Another replica has answered a call for which it has chosen the executor.
