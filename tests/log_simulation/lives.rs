@@ -43,7 +43,7 @@ fn immortal_counters_of_two_commands(seed: u64, is_cut: bool) -> Vec<String> {
         world.run(1);
         match step {
             1000 if is_cut => {
-                world.cuts.extend([(0, 2), (0, 3), (1, 2), (1, 3)].iter().flat_map(|(a, b)| [(*a, *b), (*b, *a)]))
+                world.cuts.extend([(0, 2), (0, 3), (1, 2), (1, 3)].iter().flat_map(|(a, b)| [(*a, *b), (*b, *a)]));
             }
             3000 => world.cuts.clear(),
             _ => {}

@@ -42,14 +42,16 @@ fn a_large_decision_is_sent_once_also_on_a_limited_link() {
 }
 
 #[test]
-fn a_fetch_is_repeated_while_its_answer_is_on_a_limited_link() {
+fn each_new_leader_sends_a_large_decision_again_on_a_limited_link() {
     let mut world = start(&[5]);
-    world.nodes.iter_mut().for_each(|node| node.bandwidth = Some(500_000));
-    world.kill(2, true);
-    world.send(0, 0, &request(["SET", "k", &"x".repeat(3_000_000)]));
-    world.run(8000);
-    world.start(2);
-    world.run(20_000);
+    world.nodes.iter_mut().for_each(|node| node.bandwidth = Some(2_000_000));
+    for client in 0..2 {
+        world.send(client, client, &request(["DYNO_CONFIG:CONN_CONSISTENCY", "dc_quorum"]));
+        world.send(client, client, &request(["SET", &format!("k{client}"), &"x".repeat(1_500_000)]));
+    }
+    world.run(30_000);
+    // The requests time out meanwhile.
+    world.replies.clear();
     assert_eq!(cause(&mut world), Some(Cause::Resends));
 }
 

@@ -209,11 +209,10 @@ impl History {
             merged.differs = true;
             return merged;
         }
-        if self.lives.is_stale(&effect) {
-            merged.lacks = true;
+        merged.lacks = self.lives.has_missed(&effect);
+        if self.lives.is_stale(entry, &effect) {
             return merged;
         }
-        merged.lacks = self.lives.has_missed(&effect);
         let ending = self.lives.ending_of(entry, &effect);
         let class = class_of(kind);
         let conflicts = |other: usize| other != class as usize || class == Class::Other;

@@ -156,15 +156,16 @@ impl Lives {
             && deadlines.any(|deadline| self.is_reborn(deadline) && !is_extended(deadline))
     }
 
-    /// Returns true for a deadline of an earlier life, which must not end the present one. The replica may have added the
-    /// updates of that life to the present one.
-    pub fn is_stale(&self, effect: &Effect) -> bool {
+    /// Returns true for a deadline of an earlier life, which must not end the present one.
+    pub fn is_stale(&self, entry: &Entry, effect: &Effect) -> bool {
         let deadline = effect.head.deadline.filter(|_| effect.head.kind == Kind::Deadline && Rule::Life.holds());
-        deadline.is_some_and(|deadline| self.is_reborn(deadline))
+        entry.stamp() < self.created && deadline.is_some_and(|deadline| self.is_reborn(deadline))
     }
 
-    /// Returns true if an extension comes after the key has expired here and was created again.
+    /// Returns true if a change of the deadline shows that this replica has mixed two lives. Either an extension comes after the
+    /// key has expired here and was created again, or the updates of a life that has ended have joined the present one.
     pub fn has_missed(&self, effect: &Effect) -> bool {
-        effect.head.kind == Kind::Deadline && found(effect).is_some_and(|deadline| self.is_reborn(deadline))
+        let mut deadlines = found(effect).into_iter().chain(effect.head.deadline.filter(|_| Rule::Life.holds()));
+        effect.head.kind == Kind::Deadline && deadlines.any(|deadline| self.is_reborn(deadline))
     }
 }

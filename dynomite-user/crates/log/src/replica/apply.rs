@@ -48,7 +48,13 @@ impl Replica {
             && flight.batch.bytes() < BYTES_MAX
             && let Some(entry) = self.next_entry(&flight.applied, cx).cloned()
         {
-            if !entry.effects.is_empty() && !self.speculation.includes(&entry) && !self.identity.has_executed(&entry) {
+            if self.identity.has_executed(&entry) {
+                // The entries that were concurrent with this one have been applied without it.
+                let written = entry.effects().filter(|effect| effect.has_key() && cx.holds(&effect.key));
+                for effect in written.filter(|_| self.phase.is_rebuilding()) {
+                    self.dirty.mark_for_rebuild(&effect.key, cx.now);
+                }
+            } else if !entry.effects.is_empty() && !self.speculation.includes(&entry) {
                 let has_flush = || entry.effects().any(|effect| effect.head.kind == Kind::Flush);
                 let needs_keys = !cx.is_alone || !entry.seen.includes(self.store.floor());
                 if needs_keys && has_flush() && !self.knows_keys(flight) {
