@@ -205,12 +205,12 @@ impl History {
             merged.differs = has_expired && merged.effects.len() > 1;
             return merged;
         }
-        if self.lives.is_over(entry, &effect) {
+        if self.lives.is_over(entry, &effect, now) {
             merged.differs = true;
             return merged;
         }
-        merged.lacks = self.lives.has_missed(&effect);
-        if self.lives.is_stale(entry, &effect) {
+        merged.lacks = self.lives.has_missed(&effect, now);
+        if self.lives.is_stale(entry, &effect, now) {
             return merged;
         }
         let ending = self.lives.ending_of(entry, &effect);

@@ -32,7 +32,11 @@ impl ShownLog {
 
 impl Sections for ShownLog {
     fn sections(&self) -> Vec<Section> {
-        let (status, nodes) = (lock(&self.status).clone(), lock(&self.nodes).clone());
+        let (mut status, nodes) = (lock(&self.status).clone(), lock(&self.nodes).clone());
+        // A writer without shards names an obstacle, so it has not shown its status yet.
+        if status.shards == 0 {
+            status.obstacle.get_or_insert_with(|| "the log is being opened".to_owned());
+        }
         let name = |id: &NodeId| {
             nodes.get(id).map_or_else(|| "?".to_owned(), |node| dynomite_base::log::shown(&address_of(node)))
         };

@@ -140,32 +140,32 @@ impl Lives {
         }
     }
 
-    /// Returns true if the key was created again after this deadline.
-    fn is_reborn(&self, deadline: u64) -> bool {
-        deadline <= self.created.millis()
+    /// Returns true if the key was created again after this deadline. A stamp may be ahead of the time.
+    fn is_reborn(&self, deadline: u64, now: u64) -> bool {
+        deadline <= self.created.millis().min(now)
     }
 
     /// Returns true if an update must be left out, because it would change the key's next life.
-    pub fn is_over(&self, entry: &Entry, effect: &Effect) -> bool {
+    pub fn is_over(&self, entry: &Entry, effect: &Effect, now: u64) -> bool {
         let own = || (self.created > entry.stamp()).then(|| set_behind(entry, effect)).flatten();
         let unseen = self.unseen(entry).and_then(|last| last.deadline);
         let later = unseen.filter(|deadline| entry.millis() < *deadline && Rule::Life.holds());
         let is_extended = |deadline: u64| self.extended_at.is_some_and(|at| at <= deadline);
         let mut deadlines = found(effect).or_else(own).into_iter().chain(later);
         effect.head.kind != Kind::Deadline
-            && deadlines.any(|deadline| self.is_reborn(deadline) && !is_extended(deadline))
+            && deadlines.any(|deadline| self.is_reborn(deadline, now) && !is_extended(deadline))
     }
 
     /// Returns true for a deadline of an earlier life, which must not end the present one.
-    pub fn is_stale(&self, entry: &Entry, effect: &Effect) -> bool {
+    pub fn is_stale(&self, entry: &Entry, effect: &Effect, now: u64) -> bool {
         let deadline = effect.head.deadline.filter(|_| effect.head.kind == Kind::Deadline && Rule::Life.holds());
-        entry.stamp() < self.created && deadline.is_some_and(|deadline| self.is_reborn(deadline))
+        entry.stamp() < self.created && deadline.is_some_and(|deadline| self.is_reborn(deadline, now))
     }
 
     /// Returns true if a change of the deadline shows that this replica has mixed two lives. Either an extension comes after the
     /// key has expired here and was created again, or the updates of a life that has ended have joined the present one.
-    pub fn has_missed(&self, effect: &Effect) -> bool {
+    pub fn has_missed(&self, effect: &Effect, now: u64) -> bool {
         let mut deadlines = found(effect).into_iter().chain(effect.head.deadline.filter(|_| Rule::Life.holds()));
-        effect.head.kind == Kind::Deadline && deadlines.any(|deadline| self.is_reborn(deadline))
+        effect.head.kind == Kind::Deadline && deadlines.any(|deadline| self.is_reborn(deadline, now))
     }
 }
