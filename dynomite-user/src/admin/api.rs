@@ -121,7 +121,7 @@ documents! {
     struct LogStatus { enabled: bool, state: String, leader: String, awaited: String, bytes: u64, conflicts: u64, images: u64,
         keys_copied: u64, keys_refused: u64, keys_in_doubt: u64, version: u64, version_max: u64,
         /// The greatest difference to the clock of another replica. `clock_wrong`: most replicas disagree with this node.
-        clock_difference_milliseconds: u64, clock_wrong: bool,
+        clock_difference_seconds: u64, clock_wrong: bool,
         /// The replicas whose writes cannot be merged with this node's.
         diverged_from: String,
         /// How often the datastore has had under half of the keys of the other replicas since the node's start.

@@ -18,7 +18,7 @@ const BALANCE_KEYS: u64 = 1000;
 const BALANCE_BYTES: u64 = 64 << 20;
 const MEMORY_PERCENT: u64 = 90;
 /// Clocks that are synchronized differ by far less.
-const CLOCK_MILLIS: u64 = 1000;
+const CLOCK_SECONDS: u64 = 1;
 
 #[derive(Default)]
 struct Findings(Vec<Finding>);
@@ -253,15 +253,15 @@ fn clocks(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
     const ACTION: &str = "synchronize the clocks of the hosts, for example by NTP";
     let logs = || reports.iter().filter_map(|(member, report)| Some((member.address(), report.figures.log.as_ref()?)));
     for (address, log) in logs().filter(|(_, log)| log.clock_wrong) {
-        let difference = duration(log.clock_difference_milliseconds / 1000);
+        let difference = duration(log.clock_difference_seconds);
         found.problem(&address, format!("its clock is up to {difference} away from those of most replicas"), ACTION);
     }
-    let most = logs().map(|(_, log)| log.clock_difference_milliseconds).max().unwrap_or(0);
-    if most >= CLOCK_MILLIS && logs().all(|(_, log)| !log.clock_wrong) {
-        let differing = logs().filter(|(_, log)| log.clock_difference_milliseconds >= CLOCK_MILLIS);
+    let most = logs().map(|(_, log)| log.clock_difference_seconds).max().unwrap_or(0);
+    if most >= CLOCK_SECONDS && logs().all(|(_, log)| !log.clock_wrong) {
+        let differing = logs().filter(|(_, log)| log.clock_difference_seconds >= CLOCK_SECONDS);
         let nodes = differing.map(|(address, _)| address).collect::<Vec<_>>().join(", ");
-        let finding = format!("the clocks of {nodes} differ by up to {}", duration(most / 1000));
-        match u128::from(most) > dynomite_log::CLOCK_DIFFERENCE_MAX.as_millis() {
+        let finding = format!("the clocks of {nodes} differ by up to {}", duration(most));
+        match most >= dynomite_log::CLOCK_DIFFERENCE_MAX.as_secs() {
             true => found.problem("cluster", finding, ACTION),
             false => found.warning("cluster", finding, ACTION),
         }
@@ -392,13 +392,13 @@ mod tests {
             let leader = "a:1".into();
             report.figures.log = Some(api::LogStatus { enabled: true, leader, keys_refused: 2, ..Default::default() });
         });
-        for (line, clock_difference_milliseconds, clock_wrong) in [
-            ("PROBLEM  b:1: its clock is up to 1m 30s away", 90_000, true),
-            ("PROBLEM  cluster: the clocks of b:1 differ by up to 1m 30s", 90_000, false),
-            ("WARNING  cluster: the clocks of b:1 differ by up to 2s", 2000, false),
+        for (line, clock_difference_seconds, clock_wrong) in [
+            ("PROBLEM  b:1: its clock is up to 1m 30s away", 90, true),
+            ("PROBLEM  cluster: the clocks of b:1 differ by up to 1m 30s", 90, false),
+            ("WARNING  cluster: the clocks of b:1 differ by up to 2s", 2, false),
         ] {
             let log = api::LogStatus { enabled: true, leader: "a:1".into(), ..Default::default() };
-            let log = api::LogStatus { clock_difference_milliseconds, clock_wrong, ..log };
+            let log = api::LogStatus { clock_difference_seconds, clock_wrong, ..log };
             finds(line, |report| report.figures.log = Some(log));
         }
         finds("WARNING  cluster: writes can be lost", |report| report.figures.log = Some(api::LogStatus::default()));

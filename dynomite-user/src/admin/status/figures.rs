@@ -128,9 +128,9 @@ impl LogStatus {
         // The first release with the log shows no version.
         let [version, version_max] =
             ["version", "version_max"].map(|name| log[name].as_u64().unwrap_or(Version::OLDEST.number().into()));
-        let clocks = log.as_object()?.iter().filter(|(name, _)| name.starts_with("clock_difference_milliseconds"));
+        let clocks = log.as_object()?.iter().filter(|(name, _)| name.starts_with("clock_difference_seconds"));
         Some(LogStatus {
-            clock_difference_milliseconds: clocks.filter_map(|(_, millis)| millis.as_u64()).max().unwrap_or(0),
+            clock_difference_seconds: clocks.filter_map(|(_, seconds)| seconds.as_u64()).max().unwrap_or(0),
             clock_wrong: log["clock_wrong"] == 1,
             version,
             version_max,

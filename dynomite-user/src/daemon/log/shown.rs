@@ -181,9 +181,9 @@ impl Sections for ShownLog {
         }
         for peer in &status.peers {
             section.gauge(
-                "clock_difference_milliseconds",
+                "clock_difference_seconds",
                 "the least difference between this node's clock and that of the replica",
-                peer.clock_difference.as_millis() as u64,
+                peer.clock_difference.as_secs(),
             );
             section.labelled("peer", name(&peer.id));
         }
