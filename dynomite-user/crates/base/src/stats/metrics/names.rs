@@ -154,6 +154,7 @@ pub(crate) const GAUGES_LATER: &[(Stat, &[Stat])] = &[
     (Stat::fill_seconds_left, &[Stat::filling]),
     (Stat::fill_bytes_received, &[Stat::filling]),
     (Stat::datastore_own_connections, &[Stat::client_requests]),
+    (Stat::foreign_keys_kept, &[Stat::foreign_keys_kept]),
 ];
 
 /// Not in `/metrics`: always 0, the sum of what `dynomite_peers_…` reports for each peer, nearly the same as another one, or
