@@ -113,6 +113,8 @@ impl World {
                 racks.len() - 1
             });
             let (stand, skew) = (Stand { datacenter, rack }, faults::skew(&mut random));
+            // With the log, a node whose clock is further off is not ready, so its operator corrects that clock.
+            let skew = if modes.is_some() { skew.clamp(-2_000_000, 2_000_000) } else { skew };
             members.push(Member {
                 node: None,
                 life: 0,

@@ -46,6 +46,8 @@ pub struct Modes {
     faults: Vec<(Moment, Fault)>,
     /// When one of them has last killed a node with hints that it cannot save.
     lost_hints_at: Option<Moment>,
+    /// When nodes without a directory have stopped.
+    stops_without_files: Vec<Moment>,
     /// When a node was last stopped or started, or a fault was last in force.
     disturbed_at: Moment,
     /// All nodes have had the log together, and no operator has asked for plain replication since.
@@ -130,6 +132,7 @@ impl Modes {
             fault_after: None,
             faults: Vec::new(),
             lost_hints_at: None,
+            stops_without_files: Vec::new(),
             disturbed_at: Moment(0),
             must_keep_log: false,
             has_plain_keys: false,

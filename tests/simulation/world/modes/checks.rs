@@ -142,6 +142,7 @@ impl World {
         (modes.unchecked, modes.is_loading) = (keys.end, true);
         modes.faults.clear();
         modes.lost_hints_at = None;
+        modes.stops_without_files.clear();
         self.check_other_program()
     }
 
@@ -193,6 +194,7 @@ impl World {
     fn has_met_crash(&self, key: &Key) -> bool {
         let lost_hints_at = self.modes.as_ref().and_then(|modes| modes.lost_hints_at);
         self.has_met(key, |fault| matches!(fault, Fault::Crash { .. }))
+            || self.was_cut_off_at_stop(key)
             || key.written.zip(lost_hints_at).is_some_and(|((_, first, _), at)| first < at)
     }
 
@@ -201,6 +203,15 @@ impl World {
     fn may_be_undelivered(&self, key: &Key) -> bool {
         let mut hosts = self.modes.iter().flat_map(|modes| &modes.hosts);
         hosts.any(|host| host.setup == Setup::EarlierRelease) && !key.is_plain && self.has_met(key, |_| true)
+    }
+
+    /// Returns true if a cut may have kept a write in the memory of a node that has stopped during that cut.
+    fn was_cut_off_at_stop(&self, key: &Key) -> bool {
+        let (Some(modes), Some((_, first, last))) = (&self.modes, key.written) else { return false };
+        modes.faults.iter().any(|(at, fault)| {
+            matches!(fault, Fault::Cut { until, .. } if *at < last + IN_TRANSIT
+                && modes.stops_without_files.iter().any(|stop| (first.max(*at)..*until).contains(stop)))
+        })
     }
 
     /// Returns true in the cases of docs/plain.md and docs/log.md.

@@ -127,6 +127,8 @@ impl World {
         }
         self.await_step(number, &site, |world| writer(world) != Some(true))?;
         if !lock(&self.modes().hosts[number].disk).is_kept && self.is_running(number, &site) {
+            let now = self.now;
+            self.modes().stops_without_files.push(now);
             let (done, own) = (Reply::default(), site.clone());
             let reply = done.clone();
             site.exchange.spawn(Box::new(move || _ = reply.set(pass_on(&*own).is_ok())));

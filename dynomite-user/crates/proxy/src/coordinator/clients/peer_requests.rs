@@ -4,9 +4,9 @@
 use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::transaction;
-use dynomite_protocol::{CommandFamily, Fault, Handler, Needs, Request, Routing, write_error};
+use dynomite_protocol::{CommandFamily, Fault, Handler, Needs, PeerCall, Request, Routing, write_error};
 use dynomite_ring::PeerId;
-use dynomite_state::Phase;
+use dynomite_state::{HintsCall, Phase};
 
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::clients::request_info::RequestInfo;
@@ -20,6 +20,10 @@ use crate::coordinator::{Admission, Coordinator};
 /// The replies to a greeting. The second one says that this node was away, and copies what it has missed.
 pub const PONG: &[u8] = b"+PONG\r\n";
 pub(crate) const PONG_BEHIND: &[u8] = b"+PONG behind\r\n";
+
+fn hands_hints_over(request: &Request<'_>) -> bool {
+    matches!(HintsCall::parse(request.arguments().skip(1)), Some((_, HintsCall::Keep(_))))
+}
 
 impl Coordinator {
     /// Handles a request from a peer's connection. `origin` is its scope. It gets exactly one reply, in order.
@@ -44,7 +48,13 @@ impl Coordinator {
             }
         }
         match request.command.handler {
-            Handler::Peer(call) => return self.on_peer_call(client, request, call, now, effects),
+            Handler::Peer(call) => {
+                // Such hints stand for plain writes, and only a node without the log delivers them.
+                if call == PeerCall::Hints && self.control.replication.mode.has_log() && hands_hints_over(request) {
+                    self.on_plain_write(now);
+                }
+                return self.on_peer_call(client, request, call, now, effects);
+            }
             Handler::Select => return self.on_peer_select(client, request, origin, now, effects),
             Handler::Unblock => return self.unblock_delegated(client, request, now, effects),
             _ => {}
