@@ -43,21 +43,27 @@ fn a_transaction_whose_watched_key_has_changed_is_executed_nowhere() {
         let Some(cluster) = Cluster::start(shape.line("write_consistency: dc_safe_quorum")) else { return };
         let mut datastores = cluster.datastores();
         let owners = cluster.owners("k");
+        // Plain replication does not order the writes of two nodes, so each write reaches all replicas before the next one.
+        let mut await_value = |value: &str| {
+            for owner in &owners {
+                until("all replicas follow", || datastores[*owner].ask("GET {k}1") == Value::bulk(value));
+            }
+        };
         for member in 0..cluster.members.len() {
             let mut client = cluster.client(member);
             assert!(!client.ask("HELLO 3").is_error());
             assert_eq!(client.ask("SET {k}1 1"), Value::ok());
+            await_value("1");
             let executed = |value: &str| Value::Array(vec![Value::ok(), Value::bulk(value)]);
             for (is_changed, result) in [(true, Value::Null), (false, executed("3"))] {
                 assert_eq!(client.ask("WATCH {k}1"), Value::ok());
                 if is_changed {
                     assert_eq!(cluster.client(0).ask("SET {k}1 2"), Value::ok());
+                    await_value("2");
                 }
                 let replies = ["MULTI", "SET {k}1 3", "GET {k}1", "EXEC"].map(|line| client.ask(line));
                 assert_eq!(replies, [Value::ok(), queued(), queued(), result], "member {member}");
-            }
-            for owner in &owners {
-                until("all replicas follow", || datastores[*owner].ask("GET {k}1") == Value::bulk("3"));
+                await_value(if is_changed { "2" } else { "3" });
             }
         }
     }
