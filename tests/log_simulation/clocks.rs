@@ -1,11 +1,12 @@
 //! Clocks that disagree with those of the other replicas.
 
 use dynomite_log::rules::Rule;
+use dynomite_tests::resp::words;
 
 use crate::faults::{Fault, YEAR};
 use crate::histories::{QUORUM, cluster, isolate, status, values, with_and_without};
 use crate::schedule::WIDE;
-use crate::shards::{ask, keys};
+use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
 /// Node 0 is cut off, and writes a key three times before node 1 does so once. Returns the values in the end.
@@ -27,7 +28,7 @@ fn concurrent_writes(world: &mut World, restarts: bool) -> Vec<String> {
 fn a_node_that_is_cut_off_takes_the_time_of_the_majority_when_its_clock_jumps() {
     for (jump, at) in [(YEAR, 0), (-YEAR, 1)] {
         let case = || {
-            let mut world = cluster(&[3], false);
+            let mut world = cluster(&[1, 1, 1], false);
             isolate(&mut world, at);
             world.run(1000);
             world.nodes[at].jump = jump;
@@ -100,6 +101,77 @@ fn a_leader_whose_clock_is_ahead_frees_no_lock_and_gets_its_keys_back() {
     let [right, wrong] = with_and_without(Rule::WrongClock, case);
     assert_eq!(right, ("$-1\r\n".to_owned(), "kept".repeat(3)));
     assert_eq!(wrong, ("+OK\r\n".to_owned(), "kept".repeat(2)));
+}
+
+#[test]
+fn a_write_that_meets_a_jump_of_the_clock_on_its_way_gets_the_right_deadline() {
+    for (level, jump) in [("dc_one", YEAR), ("dc_one", -90_000), ("dc_quorum", YEAR), ("dc_quorum", -90_000)] {
+        let mut world = cluster(&[3], false);
+        let leader = world.leader().unwrap();
+        ask(&mut world, leader, 0, &format!("DYNO_CONFIG:CONN_CONSISTENCY {level}"));
+        world.nodes[leader].datastore_paused_until = world.now + 20;
+        world.send(leader, 0, &["SET k 1 EX 60", "INCR k"].map(words).concat());
+        world.run(10);
+        world.nodes[leader].jump = jump;
+        world.run(1000);
+        assert_eq!(replies(&mut world, 0), "+OK\r\n:2\r\n");
+        world.nodes[leader].jump = 0;
+        keys(&mut world);
+        assert_eq!(values(&mut world, "k"), ["2"; 3], "{level} {jump}");
+        world.run(60_000);
+        assert_eq!(values(&mut world, "k"), [""; 3], "{level} {jump}");
+    }
+}
+
+#[test]
+fn a_node_gets_its_keys_back_if_its_clock_is_corrected_while_it_is_down() {
+    let mut world = cluster(&[3], false);
+    assert_eq!(ask(&mut world, 0, 0, "SET session kept EX 600"), "+OK\r\n");
+    world.nodes[2].jump = YEAR;
+    world.run(20);
+    world.kill(2, true);
+    world.nodes[2].jump = 0;
+    assert_eq!(values(&mut world, "session"), ["kept", "kept", ""]);
+    world.start(2);
+    assert_eq!(keys(&mut world), ["session"]);
+}
+
+#[test]
+fn a_node_with_a_wrong_clock_serves_nothing_while_the_other_racks_are_down() {
+    let mut world = cluster(&[3], false);
+    assert_eq!(ask(&mut world, 0, 0, "SET lock first EX 600"), "+OK\r\n");
+    (1..3).for_each(|at| world.kill(at, true));
+    world.nodes[0].jump = YEAR;
+    world.run(700_000);
+    assert_eq!(ask(&mut world, 0, 0, "SET other 1 EX 600"), "");
+    assert!(status(&world, 0).has_wrong_clock);
+}
+
+#[test]
+fn the_clock_of_a_datastore_counts_as_that_of_its_node() {
+    let mut world = cluster(&[3], false);
+    for (error, is_wrong) in [(-90_000, true), (500, false), (90_000, true), (0, false)] {
+        world.nodes[0].datastore.clock_error = error;
+        world.run(3000);
+        let (own, seen) = (status(&world, 0), status(&world, 1).peers[0].clock_difference.as_secs());
+        assert_eq!(
+            (own.has_wrong_clock, own.obstacle.is_some(), seen >= 89),
+            (is_wrong, is_wrong, is_wrong),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn a_process_that_starts_with_a_wrong_clock_is_never_ready() {
+    let mut world = cluster(&[3], false);
+    world.kill(2, true);
+    world.nodes[2].jump = -90_000;
+    world.start(2);
+    for _ in 0..3000 {
+        world.step();
+        assert!(status(&world, 2).obstacle.is_some(), "at {} ms", world.now);
+    }
 }
 
 #[test]

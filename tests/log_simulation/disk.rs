@@ -26,6 +26,15 @@ impl Files {
         self.0.values().chain(self.1.values()).flatten().map(|File(bytes, ..)| bytes.len()).sum()
     }
 
+    /// Changes a byte in the middle of each file.
+    #[cfg(test)]
+    pub fn damage(&mut self) {
+        for File(bytes, ..) in self.0.values_mut().flatten() {
+            let middle = bytes.len() / 2;
+            Rc::make_mut(bytes)[middle] ^= 1;
+        }
+    }
+
     pub fn read_all(&self, shard: u64) -> Recovered {
         let mut recovered = Recovered::default();
         for File(bytes, ..) in [&self.1, &self.0].into_iter().filter_map(|files| files.get(&shard)).flatten() {

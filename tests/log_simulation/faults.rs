@@ -1,5 +1,7 @@
 //! The faults, and what each one does to the world.
 
+use dynomite_log::{Version, Writer};
+
 use crate::datastore::{Datastore, OWN_DATABASE};
 use crate::host::Restored;
 use crate::losses::Lost;
@@ -108,8 +110,12 @@ pub fn lags(node: &Node, now: u64) -> bool {
 pub fn outvotes_clock(world: &World, at: usize) -> bool {
     let is_near = |node: &&Node| node.place.datacenter == world.nodes[at].place.datacenter;
     let has_others = world.nodes.len() > 2 && world.nodes.iter().filter(is_near).count() > 1;
-    // The replicas compare their clocks once they use the newest version.
-    has_others && world.now > 3000 && world.is_settled(false) && world.nodes.iter().all(|node| node.jump == 0)
+    // The replicas compare their clocks once they use the newest version, which is a second after all have met.
+    let is_compared = |node: &Node| node.jump == 0 && node.started_at + 2000 < world.now;
+    let is_newest = |writer: &Writer| writer.status().version == Version::NEWEST;
+    has_others
+        && world.is_settled(false)
+        && world.nodes.iter().all(|node| is_compared(node) && node.writer.as_ref().is_none_or(is_newest))
 }
 
 pub fn inject(fault: Fault, at: usize, world: &mut World) {

@@ -31,6 +31,8 @@ pub enum Feature {
     Removals,
     /// The logs are so small that an outage fills them.
     Overflow,
+    /// The clock of one host at a time is minutes or a year off.
+    ClockJumps,
 }
 
 /// Each feature with the percentage of the seeds that have it.
@@ -52,6 +54,7 @@ const SHARES: &[(Feature, u8)] = &[
     (Feature::Flushes, 5),
     (Feature::Removals, 6),
     (Feature::Overflow, 6),
+    (Feature::ClockJumps, 6),
 ];
 
 /// The checks of `clients` know only the loss of one host in an episode.
@@ -65,6 +68,7 @@ const BEYOND_FIXED_KEYS: &[Feature] = &[
     Feature::Eviction,
     Feature::LimitedLinks,
     Feature::SlowDatastores,
+    Feature::ClockJumps,
 ];
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

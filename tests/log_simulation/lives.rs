@@ -171,3 +171,20 @@ fn an_update_that_precedes_an_unseen_deadline_does_not_change_the_next_life() {
     world.cuts.clear();
     assert_eq!((keys(&mut world).len(), values(&mut world, "k")), (1, vec!["100".to_owned(); 3]));
 }
+
+#[test]
+fn a_deadline_that_arrives_in_the_next_life_ends_only_the_writes_before_it() {
+    for apart in [0, 2] {
+        let mut world = cluster(&[1, 1, 1], false);
+        isolate(&mut world, apart);
+        ask(&mut world, apart, 0, "SET k 100");
+        assert_eq!(ask(&mut world, apart, 0, "PEXPIRE k 100"), ":1\r\n");
+        assert_eq!(ask(&mut world, 1, 1, "INCRBY k 8"), ":8\r\n");
+        // The other side can give no copy.
+        world.nodes[apart].datastore_paused_until = world.now + 3000;
+        world.nodes[2 - apart].datastore_paused_until = world.now + 3000;
+        world.cuts.clear();
+        world.run(900);
+        assert_eq!(values(&mut world, "k")[1], "8");
+    }
+}

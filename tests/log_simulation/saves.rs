@@ -174,3 +174,40 @@ fn the_last_write_that_a_rebuild_after_an_overflow_drops_is_reported() {
     assert_eq!((keys(&mut world), has_loss(&world)), (vec!["filler".to_owned()], vec![true; 3]));
     assert_eq!(status(&world, 0).loss.entries, 1);
 }
+
+#[test]
+fn a_replay_keeps_the_keys_that_were_extended_in_time() {
+    let case = || {
+        let mut world = saving_cluster();
+        let saves = (0..3).map(|at| save(&mut world, at)).collect();
+        ask(&mut world, 0, 0, "SET n 5 PX 1200;SET sliding 1 PX 800;SET ended 1 PX 800");
+        ask(&mut world, 1, 1, "INCR n;PEXPIRE sliding 800;PEXPIRE ended 800");
+        ask(&mut world, 2, 2, "PERSIST n;INCR n;PEXPIRE sliding 600000");
+        restart(&mut world, saves, true);
+        (["n", "sliding", "ended"].map(|key| values(&mut world, key).concat()), has_loss(&world).contains(&true))
+    };
+    let expected = [(["777", "111", ""], false), (["111", "", ""], true)];
+    assert_eq!(with_and_without(Rule::Replay, case), expected.map(|(all, lost)| (all.map(str::to_owned), lost)));
+}
+
+#[test]
+fn a_saved_key_that_expires_before_the_replay_of_its_extension_is_reported() {
+    let mut world = saving_cluster();
+    ask(&mut world, 0, 0, "SET k 1 PX 1000");
+    let saves = (0..3).map(|at| save(&mut world, at)).collect();
+    assert_eq!(ask(&mut world, 0, 0, "PERSIST k"), ":1\r\n");
+    restart(&mut world, saves, true);
+    assert_eq!((values(&mut world, "k").concat(), has_loss(&world)), (String::new(), vec![true; 3]));
+}
+
+#[test]
+fn damage_is_reported_as_a_loss_only_if_all_logs_have_it() {
+    for damaged in [1, 3] {
+        let mut world = saving_cluster();
+        let saves = (0..3).map(|at| save(&mut world, at)).collect();
+        write(&mut world, 2);
+        (0..damaged).for_each(|at| world.nodes[at].files.damage());
+        restart(&mut world, saves, true);
+        assert_eq!((values(&mut world, "n") == ["4"; 3], has_loss(&world)), (damaged == 1, vec![damaged == 3; 3]));
+    }
+}

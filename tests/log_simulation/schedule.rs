@@ -49,6 +49,7 @@ const FEATURE_FAULTS: &[(Feature, &[Fault])] = &[
     (Feature::SlowDatastores, &[Fault::SlowDatastore, Fault::SlowDatastore]),
     (Feature::NoDirectory, &[Fault::Kill, Fault::Kill, Fault::Stop]),
     (Feature::Flushes, &[Fault::FlushKeys, Fault::FlushMarker]),
+    (Feature::ClockJumps, &[Fault::ClockJump, Fault::ClockJump]),
     (
         Feature::Snapshots,
         &[Fault::Restore(Restored::Host), Fault::Restore(Restored::Files), Fault::Restore(Restored::Datastore)],
@@ -67,6 +68,7 @@ pub struct Focus<'a> {
 #[derive(Clone, Copy)]
 pub struct Injected {
     pub at: u64,
+    pub node: usize,
     pub fault: Fault,
 }
 
@@ -299,7 +301,7 @@ impl Run {
             self.clients.iter_mut().filter(|_| lost.log).for_each(|clients| clients.excuse_since(settled, datacenter));
         }
         match fault {
-            Fault::LostConnection | Fault::ClockJump => self.timeline.strike(at),
+            Fault::LostConnection | Fault::ClockJump | Fault::DiskFull => self.timeline.strike(at),
             Fault::Start if world.nodes[at].jump != 0 => self.timeline.on_loss(at),
             Fault::FlushMarker => (0..world.nodes.len()).for_each(|at| self.timeline.on_loss(at)),
             _ => {}
@@ -307,7 +309,7 @@ impl Run {
         if fault.changes_ring() {
             self.timeline.on_ring_change();
         }
-        self.injected.push(Injected { at: world.now, fault });
+        self.injected.push(Injected { at: world.now, node: at, fault });
         inject(fault, at, world);
         self.timeline.observe(world);
     }

@@ -185,3 +185,27 @@ fn a_leader_that_has_evicted_everything_resets_no_counter_and_frees_no_lock() {
         assert!(right.iter().all(|one| one == ":101\r\n:0\r\n") && wrong != right, "{policies:?}: {right:?} {wrong:?}");
     }
 }
+
+#[test]
+fn a_flushed_datastore_gives_no_other_replica_the_absence_of_a_key() {
+    let mut world = cluster(&[3], false);
+    write(&mut world, "k", 40, "");
+    world.run(1500);
+    world.flush_datastore(0, Some(0));
+    let source = world.id(0);
+    world.nodes[1].writer.as_mut().unwrap().copy(source, &[b"k0"[..].into()]);
+    world.run(8000);
+    assert_eq!(counts(&mut world), [40; 3]);
+}
+
+#[test]
+fn a_flush_while_the_node_is_down_is_noticed_although_most_keys_are_newer() {
+    let mut world = cluster(&[3], false);
+    write(&mut world, "old", 100, "");
+    world.kill(2, true);
+    world.flush_datastore(2, Some(0));
+    write(&mut world, "new", 150, "");
+    world.run(1500);
+    world.start(2);
+    assert_eq!(keys(&mut world).len(), 250);
+}

@@ -2,7 +2,7 @@
 
 use crate::datastore::OWN_DATABASE;
 use crate::histories::{QUORUM, cluster, status, values};
-use crate::shards::{ask, keys};
+use crate::shards::{ask, keys, replies};
 
 #[test]
 fn a_replica_without_a_majority_gives_the_keys_that_its_open_decisions_have_not_written() {
@@ -31,5 +31,17 @@ fn a_write_that_a_datastore_has_refused_is_no_repetition() {
         assert_eq!(keys(&mut world), ["n"]);
         world.nodes[at].datastore.is_refusing = true;
         assert_eq!(ask(&mut world, at, 1, "INCR n"), ":2\r\n", "node {at}");
+    }
+}
+
+#[test]
+fn a_link_that_is_dead_in_one_direction_holds_up_a_write_for_under_a_second() {
+    for cut in [(0, 1), (1, 0)] {
+        let mut world = cluster(&[1, 1, 1], false);
+        assert_eq!(ask(&mut world, 0, 0, "DYNO_CONFIG:CONN_CONSISTENCY dc_each_safe_quorum"), "+OK\r\n");
+        world.cuts.insert(cut);
+        let early = ask(&mut world, 0, 0, "SET k 1");
+        world.run(490);
+        assert_eq!(early + &replies(&mut world, 0), "+OK\r\n", "{cut:?}");
     }
 }

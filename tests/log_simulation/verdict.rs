@@ -5,10 +5,12 @@ use std::fmt;
 
 use crate::cost::{self, Cause};
 use crate::datastore::texts;
+use crate::faults::Fault;
+use crate::host::Restored;
 use crate::known::{self, Evidence, KNOWN, Known};
 use crate::model::{self, Level, Outcome, Request, Rules, Type, has_short_deadline};
 use crate::progress::Attempt;
-use crate::schedule::Run;
+use crate::schedule::{Injected, Run};
 use crate::workload::{Key, Workload, wire};
 
 /// A failure prints so many findings.
@@ -238,6 +240,14 @@ impl KeyCase<'_> {
         // A key that has expired before its extension has arrived may have had only one copy left.
         let (first, mut rules) = (self.key.history[0].began, self.key.rules);
         let mut may_vanish = may_be_extended_late(&history) && losses.has_any_since(first);
+        // The only replica of a datacenter cannot know that its host is a snapshot. Its writes are merged with the forgotten ones.
+        let forgets = |one: &Injected| {
+            let rack = self.run.world.nodes[one.node].place.rack;
+            one.fault == Fault::Restore(Restored::Host) && one.at >= first && losses.is_only_rack(rack)
+        };
+        if self.run.injected.iter().any(forgets) {
+            rules = Rules::Conflicts;
+        }
         if let Some((rack, at)) = self.key.eviction {
             // A read misses at the replica that has evicted the key. A write needs another replica of the datacenter to have it.
             history.retain(|request| !request.is_read() || request.ended() < at);

@@ -65,6 +65,7 @@ pub struct Node {
     pub version_max: Option<Version>,
     pub files: Files,
     pub boot: u64,
+    pub started_at: u64,
     is_connected: bool,
     /// The database of that connection.
     selected: usize,
@@ -179,7 +180,7 @@ impl World {
         let mut writer = Writer::new(settings, self.id(at), self.random.u64(..));
         writer.set_time(self.moment(at), self.wall_millis(at) * 1000);
         let (worker, node) = (Worker::new(self.topology(at), self.moment(at)), &mut self.nodes[at]);
-        node.worker = Some(worker);
+        (node.worker, node.started_at) = (Some(worker), self.now);
         (node.writer, node.is_stopping, node.forgets) = (Some(writer), false, false);
         self.learn_ring(at);
     }

@@ -102,6 +102,8 @@ pub struct Datastore {
     pub is_refusing: bool,
     /// It is at its memory limit, and can evict nothing.
     pub is_full: bool,
+    /// The time that INFO shows differs by so many milliseconds from the host's.
+    pub clock_error: i64,
     /// It counts so many further keys, which have expired.
     pub unreclaimed: Option<u64>,
     /// The time of its last RDB file, or 0 before the first one. `None`: it never saves.
@@ -158,6 +160,7 @@ impl Datastore {
             policy,
             is_refusing,
             is_full,
+            clock_error: 0,
             unreclaimed: None,
             saved_at: None,
         }
@@ -280,6 +283,9 @@ impl Datastore {
             }
             return info
                 + &self.unreclaimed.map_or(String::new(), |count| format!("db0:keys={count},expires={count}\r\n"));
+        }
+        if is(section, "server") {
+            return format!("server_time_usec:{}\r\n", self.millis.saturating_add_signed(self.clock_error) * 1000);
         }
         if is(section, "persistence") {
             return format!("rdb_last_save_time:{}\r\n", self.saved_at.unwrap_or(0) / 1000);

@@ -39,6 +39,8 @@ struct Step<'a> {
     may_be_replaced: bool,
     /// The changes of the deadline whose stamps are certainly later, as bits.
     replaced_by: u64,
+    /// The removals of elements that the request may not have seen, as bits.
+    unseen_removals: u64,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
@@ -113,6 +115,12 @@ impl Execution {
             Some(last) => last.time_to_live(),
             None => may_create.then_some(None),
         }
+    }
+}
+
+impl Step<'_> {
+    fn removes(&self) -> bool {
+        matches!(self.change, Change::Update(_, Update::KeepLast(_) | Update::Remove(_) | Update::RemoveAny))
     }
 }
 
@@ -197,6 +205,7 @@ impl<'a> Model<'a> {
                 before: 0,
                 may_be_replaced: false,
                 replaced_by: 0,
+                unseen_removals: 0,
             }));
         }
         for at in 0..steps.len() {
@@ -218,7 +227,13 @@ impl<'a> Model<'a> {
             };
             let before = steps.iter().enumerate().filter(precedes).map(|(number, _)| 1 << number).sum();
             let replaced_by = steps.iter().enumerate().filter(is_later).map(|(number, _)| 1 << number).sum();
-            steps[at] = Step { before, replaced_by, may_be_replaced: steps.iter().any(replaces), ..steps[at] };
+            let is_unseen_removal = |(_, one): &(usize, &Step<'_>)| {
+                one.removes() && one.request != later.request && !self.sees(one.request, later.request)
+            };
+            let unseen_removals =
+                steps.iter().enumerate().filter(is_unseen_removal).map(|(number, _)| 1 << number).sum();
+            let may_be_replaced = steps.iter().any(replaces);
+            steps[at] = Step { before, replaced_by, unseen_removals, may_be_replaced, ..steps[at] };
         }
         steps
     }
@@ -253,9 +268,6 @@ impl<'a> Model<'a> {
             .iter_mut()
             .filter(|one| !one.is_short() && !one.is_outcome(&self.outcome, self.history))
             .for_each(|one| *one = wrong);
-        let removes = |step: &Step<'_>| {
-            matches!(step.change, Change::Update(_, Update::KeepLast(_) | Update::Remove(_) | Update::RemoveAny))
-        };
         let is_final =
             |item: &(String, String)| self.outcome.value.as_ref().is_some_and(|last| last.items.contains(item));
         match &mut state.key.value {
@@ -266,11 +278,11 @@ impl<'a> Model<'a> {
                 items.iter_mut().filter(|(name, text)| !is_part(text, last(name))).for_each(|(_, text)| text.clear());
             }
             Some(Value { kind: Type::List | Type::Set | Type::Stream, items })
-                if !items.iter().all(is_final) && !rest().any(removes) =>
+                if !items.iter().all(is_final) && !rest().any(Step::removes) =>
             {
                 items.clear();
             }
-            Some(Value { kind: Type::Stream, items }) if !rest().any(removes) => items.sort_unstable(),
+            Some(Value { kind: Type::Stream, items }) if !rest().any(Step::removes) => items.sort_unstable(),
             _ => {}
         }
         state
@@ -293,9 +305,11 @@ impl<'a> Model<'a> {
     fn results(&self, step: &Step<'_>, done: u64, state: &State) -> Vec<State> {
         let (kind, update) = match step.change {
             Change::Overwrite(..) => return vec![state.ended(false).changed(step.change, step.request)],
-            // The stamps alone order deadlines. A replica that has the later one first never applies this one.
+            // The stamps alone order deadlines. A replica that has the later one first never applies this one, also if that
+            // has ended with a concurrent removal of the last element.
             Change::Deadline(_) if done & step.replaced_by != 0 => {
-                return state.key.deadline.map(|_| state.clone()).into_iter().collect();
+                let is_emptied = done & step.unseen_removals != 0 && !state.follows_expiry;
+                return (state.key.deadline.is_some() || is_emptied).then(|| state.clone()).into_iter().collect();
             }
             Change::Deadline(_) if step.may_be_replaced && state.key.deadline.is_some() => {
                 return vec![state.clone().changed(step.change, step.request), state.clone()];

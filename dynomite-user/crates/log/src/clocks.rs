@@ -3,6 +3,8 @@
 //! Each report has its sender's wall time, and echoes the receiver's last report. So the receiver knows between which two
 //! moments the sender has read that time, and a slow link never looks like a wrong clock. The other clocks are kept relative
 //! to this node's monotonic clock, so a jump of its own wall clock shows at once, also while it is cut off.
+//!
+//! The datastore's clock sets the deadlines. So if that differs from the host's, it counts as this node's wall clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,6 +25,11 @@ const RIGHT_MICROS: i64 = WRONG_MICROS - 1_000_000;
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 /// The clock of a silent replica counts for so long. It may have been corrected since.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(600);
+
+/// A smaller difference between the datastore's clock and the host's is ignored.
+const DATASTORE_MICROS_MIN: i64 = 1_000_000;
+/// The host's clock has not jumped if it has moved by less against the monotonic clock.
+const STEP_MICROS: u64 = 100_000;
 
 /// The times in a report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,11 +67,13 @@ pub struct Clocks {
     peers: BTreeMap<NodeId, Peer>,
     /// This node's epoch.
     own: i64,
+    /// The datastore's clock is so far ahead of the host's.
+    datastore_ahead: i64,
     /// A majority of the replicas has no earlier clock than the first sample, and one has no later clock than the second.
     majority: Option<(Sample, Sample)>,
     verdict: Verdict,
-    /// The clock was ahead and has been set back, so the datastore has expired keys too early.
-    was_ahead: bool,
+    /// The last second that the clock has shown while it was ahead. The datastore may have expired all keys up to that time.
+    ahead_until: u64,
 }
 
 fn epoch(wall_micros: u64, at: Moment) -> i64 {
@@ -82,9 +91,29 @@ impl Clocks {
     /// Returns true if the clock has become wrong or right.
     #[inline]
     pub fn set_time(&mut self, now: Moment, wall_micros: u64) -> bool {
-        let before = std::mem::replace(&mut self.own, epoch(wall_micros, now));
-        self.was_ahead |= self.verdict == Verdict::Ahead && before.saturating_sub(self.own) > RIGHT_MICROS;
-        self.judge()
+        self.own = epoch(wall_micros, now);
+        let has_changed = self.judge();
+        if self.verdict == Verdict::Ahead {
+            self.see_ahead_until(wall_micros / 1_000_000);
+        } else if self.majority.is_some() && !self.was_ahead(wall_micros) {
+            // The other clocks have followed, or the time has.
+            self.ahead_until = 0;
+        }
+        has_changed
+    }
+
+    #[inline]
+    pub fn of_datastore(&self, host_micros: u64) -> u64 {
+        host_micros.saturating_add_signed(self.datastore_ahead)
+    }
+
+    /// The datastore has read this time after the moment and the wall time of `asked`.
+    pub fn on_datastore_time(&mut self, micros: u64, asked: (Moment, u64), now: Moment) {
+        if epoch(asked.1, asked.0).abs_diff(self.own) < STEP_MICROS {
+            let host = self.own.saturating_sub(self.datastore_ahead);
+            let ahead = host.clamp(epoch(micros, now), epoch(micros, asked.0)).saturating_sub(host);
+            self.datastore_ahead = if ahead.saturating_abs() < DATASTORE_MICROS_MIN { 0 } else { ahead };
+        }
     }
 
     pub fn reading_for(&self, to: NodeId, now: Moment, wall_micros: u64) -> Reading {
@@ -102,7 +131,8 @@ impl Clocks {
     /// Finds the time of the majority among the samples.
     pub fn review(&mut self, members: &Members, now: Moment) {
         self.peers.retain(|id, _| members.is_replica(*id));
-        for peer in self.peers.values_mut() {
+        // Only a new sample can show that a wrong clock is right.
+        for peer in self.peers.values_mut().filter(|_| self.verdict == Verdict::Right) {
             peer.sample.take_if(|sample| now.since(sample.at) >= SAMPLE_LIFETIME);
         }
         let mut samples: Vec<Sample> = self.peers.values().filter_map(|peer| peer.sample).collect();
@@ -126,12 +156,23 @@ impl Clocks {
         self.verdict != Verdict::Right
     }
 
-    pub fn was_ahead(&self) -> bool {
-        self.was_ahead
+    pub fn ahead_until(&self) -> u64 {
+        self.ahead_until
     }
 
+    /// The marker keeps that second, because a clock is often corrected while its node is down.
+    pub fn see_ahead_until(&mut self, second: u64) {
+        self.ahead_until = self.ahead_until.max(second);
+    }
+
+    /// Returns true if the clock was ahead and has been set back, so that the datastore lacks keys that still live.
+    pub fn was_ahead(&self, wall_micros: u64) -> bool {
+        self.ahead_until > wall_micros.saturating_add_signed(RIGHT_MICROS) / 1_000_000
+    }
+
+    /// The datastore gets all keys again.
     pub fn forget_was_ahead(&mut self) {
-        self.was_ahead = false;
+        self.ahead_until = 0;
     }
 
     /// Returns the epoch of this node's clock, or that of the majority while this one is wrong.
@@ -144,6 +185,10 @@ impl Clocks {
 
     pub fn trusted_micros(&self, now: Moment) -> u64 {
         (now.0 / 1000).saturating_add_signed(self.trusted_epoch())
+    }
+
+    pub fn has_sample(&self, id: NodeId) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.sample.is_some())
     }
 
     /// Returns true if another node's clock is known to have about the trusted time.

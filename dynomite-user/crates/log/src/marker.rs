@@ -38,6 +38,8 @@ pub struct Author {
     pub is_merging: bool,
     /// The era of the stamps.
     pub era: u16,
+    /// See `Clocks::ahead_until`.
+    pub ahead_until: u64,
 }
 
 /// The part of a datastore's history that a replay cannot repeat.

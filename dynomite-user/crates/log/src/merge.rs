@@ -104,7 +104,7 @@ pub struct Setting {
 }
 
 /// The result of a merge: the effects to execute in this order.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Merged {
     pub effects: SmallVec<[(Effect, Option<Ending>); 1]>,
     pub setting: Setting,
@@ -114,18 +114,25 @@ pub struct Merged {
     pub lacks: bool,
     /// The effect is skipped, but has begun a life without a deadline at its origin. So the key needs a probe all the same.
     pub is_skipped_creation: bool,
+    /// The deadline that the only effect sets must not end the key, because an entry that follows replaces it.
+    pub is_replaced_later: bool,
 }
 
 impl Merged {
     pub fn unopposed(entry: &Entry, effect: Effect) -> Merged {
         let setting = Setting { millis: entry.millis(), ..Setting::default() };
         let ending = Ending::certain(&effect);
-        Merged {
-            effects: SmallVec::from_buf([(effect, ending)]),
-            setting,
-            differs: false,
-            lacks: false,
-            is_skipped_creation: false,
+        Merged { effects: SmallVec::from_buf([(effect, ending)]), setting, ..Merged::default() }
+    }
+
+    /// Adds an overwrite, and behind it the later effects that it would undo.
+    fn overwrite(&mut self, effect: Effect, later: impl Iterator<Item = (Stamp, Effect)>) {
+        let mut deadline = effect.head.deadline;
+        self.effects.push((effect, None));
+        for (at, later) in later {
+            deadline = if later.head.kind == Kind::Deadline { later.head.deadline } else { deadline };
+            let ending = Ending::after_change(&later, at, deadline);
+            self.effects.push((later, ending));
         }
     }
 
@@ -183,8 +190,7 @@ impl History {
             is_persisted,
             millis: entry.millis(),
         };
-        let mut merged =
-            Merged { effects: SmallVec::new(), setting, differs: false, lacks: false, is_skipped_creation: false };
+        let mut merged = Merged { setting, ..Merged::default() };
         if self.overwritten > stamp && Rule::Skip.holds() {
             return merged;
         }
@@ -195,13 +201,7 @@ impl History {
             return merged;
         }
         if kind == Kind::Overwrite {
-            let mut deadline = effect.head.deadline;
-            merged.effects.push((effect, None));
-            for (at, later) in self.later(stamp, |later| Some(later.clone())) {
-                deadline = if later.head.kind == Kind::Deadline { later.head.deadline } else { deadline };
-                let ending = Ending::after_change(&later, at, deadline);
-                merged.effects.push((later, ending));
-            }
+            merged.overwrite(effect, self.later(stamp, |later| Some(later.clone())));
             merged.differs = has_expired && merged.effects.len() > 1;
             return merged;
         }
@@ -210,7 +210,13 @@ impl History {
             return merged;
         }
         merged.lacks = self.lives.has_missed(&effect, now);
-        if self.lives.is_stale(entry, &effect, now) {
+        if let Some(deadline) = self.lives.stale_deadline(entry, &effect, now) {
+            // The deadline counts as a deletion at its time, unless a later effect has replaced it before.
+            let later = self.later(stamp, |later| Some(later.clone()));
+            let (next, ended): (Vec<_>, Vec<_>) = later.partition(|(at, later)| life::follows(later, *at, deadline));
+            if !ended.iter().any(|(_, later)| later.changes_deadline()) && !next.is_empty() {
+                merged.overwrite(Effect::restoring(&effect.key, None), next.into_iter());
+            }
             return merged;
         }
         let ending = self.lives.ending_of(entry, &effect);

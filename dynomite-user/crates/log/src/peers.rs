@@ -1,7 +1,7 @@
 //! The reports of the other nodes, and the way on which a message reaches each of them.
 //!
-//! A message for a replica that is not heard goes through a third replica that hears it, or else through a node whose clients use
-//! the shard. So one dead link stops neither the entries, nor the leader, nor the calls.
+//! A message for a replica that is not heard, or that does not hear this node, goes through a third replica that hears it, or else
+//! through a node whose clients use the shard. So one dead link stops neither the entries, nor the leader, nor the calls.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,9 @@ pub const HEARD_FOR: Duration = Duration::from_millis(450);
 
 #[derive(Clone, Default)]
 struct Peer {
-    is_linked: bool,
+    linked_at: Option<Moment>,
+    /// Its last report says that nothing of this node arrives on the link.
+    is_deaf: bool,
     heard_directly: Option<Moment>,
     heard: Option<Moment>,
     report: Report,
@@ -34,21 +36,22 @@ fn is_recent(at: Option<Moment>, now: Moment) -> bool {
 }
 
 impl Peers {
-    pub fn link(&mut self, id: NodeId) {
-        self.peers.entry(id).or_default().is_linked = true;
+    pub fn link(&mut self, id: NodeId, now: Moment) {
+        let peer = self.peers.entry(id).or_default();
+        (peer.linked_at, peer.is_deaf) = (Some(now), false);
     }
 
     /// The last link to the node is lost. Its last report stays, because the log is kept for it.
     pub fn unlink(&mut self, id: NodeId, is_member: bool) {
         match self.peers.get_mut(&id) {
-            Some(peer) if is_member => (peer.is_linked, peer.heard_directly, peer.heard) = (false, None, None),
+            Some(peer) if is_member => (peer.linked_at, peer.heard_directly, peer.heard) = (None, None, None),
             _ => _ = self.peers.remove(&id),
         }
     }
 
     /// The link is lost, and the node is still heard through a relay.
     pub fn unlink_only(&mut self, id: NodeId) {
-        self.peers.entry(id).or_default().is_linked = false;
+        self.peers.entry(id).or_default().linked_at = None;
     }
 
     pub fn hear(&mut self, id: NodeId, is_direct: bool, now: Moment) {
@@ -72,9 +75,11 @@ impl Peers {
             .is_some_and(|peer| peer.report.process == report.process && peer.report.number > report.number)
     }
 
-    /// Returns the previous report, and whether both say the same about the replicas.
-    pub fn set_report(&mut self, id: NodeId, report: Report, now: Moment) -> (Report, bool) {
+    /// Returns the previous report, and whether both say the same about the replicas. `own` is this node.
+    pub fn set_report(&mut self, id: NodeId, report: Report, own: NodeId, now: Moment) -> (Report, bool) {
         let peer = self.peers.entry(id).or_default();
+        // The first reports on a link cross each other.
+        peer.is_deaf = report.members.contains(&own) && !report.hears.contains(&own) && !is_recent(peer.linked_at, now);
         let is_same = (peer.report.is_gone, &peer.report.members) == (report.is_gone, &report.members);
         peer.reported = Some(now);
         (std::mem::replace(&mut peer.report, report), is_same)
@@ -117,12 +122,16 @@ impl Peers {
         self.peers.get(&id).is_some_and(|peer| peer.report.is_gone)
     }
 
+    pub fn is_deaf(&self, id: NodeId) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.is_deaf)
+    }
+
     pub fn is_linked(&self, id: NodeId) -> bool {
-        self.peers.get(&id).is_some_and(|peer| peer.is_linked)
+        self.peers.get(&id).is_some_and(|peer| peer.linked_at.is_some())
     }
 
     pub fn hears_directly(&self, id: NodeId, now: Moment) -> bool {
-        self.peers.get(&id).is_some_and(|peer| peer.is_linked && is_recent(peer.heard_directly, now))
+        self.peers.get(&id).is_some_and(|peer| peer.linked_at.is_some() && is_recent(peer.heard_directly, now))
     }
 
     pub fn is_reachable(&self, id: NodeId, now: Moment) -> bool {
@@ -135,7 +144,8 @@ impl Peers {
 
     /// Returns the node to whose link a message for `to` is written.
     pub fn next_hop(&self, to: NodeId, now: Moment) -> Option<NodeId> {
-        if self.hears_directly(to, now) {
+        let direct = self.peers.get(&to).filter(|peer| peer.linked_at.is_some() && is_recent(peer.heard_directly, now));
+        if direct.is_some_and(|peer| !peer.is_deaf) {
             return Some(to);
         }
         // A node without a replica reports only while its clients use the shard.
@@ -143,7 +153,9 @@ impl Peers {
         let relays = |(id, peer): &(&NodeId, &Peer)| {
             peer.report.hears.contains(&to) && is_current(peer) && self.hears_directly(**id, now)
         };
-        self.peers.iter().filter(relays).min_by_key(|(_, peer)| peer.report.replica.is_none()).map(|(id, _)| *id)
+        let relay =
+            self.peers.iter().filter(relays).min_by_key(|(_, peer)| (peer.is_deaf, peer.report.replica.is_none()));
+        relay.filter(|(_, peer)| !peer.is_deaf || direct.is_none()).map(|(id, _)| *id).or(direct.map(|_| to))
     }
 
     pub fn fitness(&self, id: NodeId, now: Moment) -> Fitness {

@@ -229,13 +229,15 @@ impl Phase {
 
     /// Returns what the other replicas are told about a datastore that has answered.
     pub fn content(&self) -> Content {
-        let Survey { marker, keys, is_newcomer, .. } = &self.survey;
+        let Survey { marker, keys, is_newcomer, unmarked, .. } = &self.survey;
         let whole = marker.as_ref().filter(|marker| marker.is_whole);
         match self.stage {
             Stage::Whole => Content::Whole,
             Stage::Foreign => Content::Unknown,
             _ => Content::Partial {
-                entries: whole.map_or(0, |marker| marker.reached().beyond(&Vector::default())),
+                // Without a marker, only a log that has known the datastore can avoid a replay of what it has.
+                entries: whole
+                    .map_or((!unmarked.is_empty()).into(), |marker| marker.reached().beyond(&Vector::default())),
                 keys: if *is_newcomer { 0 } else { *keys },
             },
         }

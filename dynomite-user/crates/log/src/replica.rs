@@ -17,14 +17,14 @@
 //! |---|---|
 //! | `batches`, `flight`, `session`, `pace` | plans a batch, and handles its replies; chooses its time |
 //! | `apply`, `insertions`, `lives`, `steps` | the commands for entries of other replicas, and their replies |
-//! | `execute`, `libraries`, `markers` | the other parts of a batch: calls, and the marker |
+//! | `execute`, `scripts`, `libraries`, `markers` | the other parts of a batch: calls, and the marker |
 //! | `held`, `void` | replies that wait for a majority, and decisions that never get one |
 //! | `streams`, `delivery`, `truncation` | receives entries, and drops them |
 //! | `lacking`, `eviction` | keeps decisions from keys that the datastore lacks |
 //! | `audit`, `samples` | notices a datastore that has lost most of its keys |
 //! | `source`, `rebuild`, `copying` | finds the source of all keys; gets and gives their values |
 //! | `flush`, `retirement` | deletes the keys of the shard: for a client, and when other nodes own them |
-//! | `archive`, `losses` | keeps files back to the datastore's last save; reports the writes that are lost all the same |
+//! | `archive`, `replay`, `losses` | keeps files back to the datastore's last save, and applies them again; reports the writes that are lost all the same |
 //! | `witnesses` | makes sure that a shard is new |
 //! | `files`, `recovery`, `ending` | saves the state, finds the position of a datastore after a restart, and gives up the log |
 
@@ -51,8 +51,10 @@ mod observe;
 mod pace;
 mod rebuild;
 mod recovery;
+mod replay;
 mod retirement;
 mod samples;
+mod scripts;
 mod service;
 mod session;
 mod source;
@@ -98,6 +100,7 @@ pub struct Replica {
     checkpoints: VecDeque<truncation::Checkpoint>,
     files: files::Files,
     archive: archive::Archive,
+    replay: replay::Replay,
     loss: Loss,
 
     /// The committed entries that the datastore has.
@@ -212,7 +215,7 @@ impl Replica {
         if self.phase.is_deleting() {
             return;
         }
-        if cx.clocks.was_ahead()
+        if cx.clocks.was_ahead(cx.wall_micros)
             && self.phase.is_whole()
             && cx.sources().any(|(member, _)| cx.clocks.is_right(member.id))
         {
@@ -248,9 +251,10 @@ impl Replica {
         invariant!(self.store.logged().includes(&self.applied), "a datastore gets only entries that the log has");
     }
 
-    /// The link to this node is new, or its datastore is back, so an earlier question or its answer may be lost.
+    /// The way to this node is new, or its datastore is back, so an earlier question or its answer may be lost.
     pub fn repeat_questions(&mut self, to: NodeId) {
         self.copying.forget_question(to);
+        self.audit.forget_question(to);
         self.streams.forget_fetch(to);
     }
 

@@ -73,6 +73,8 @@ pub enum Rule {
     Evicted,
     /// The files keep the entries since the datastore's last save.
     Archive,
+    /// A key that is written again after a restart of its datastore lives until its extension.
+    Replay,
 }
 
 #[cfg(feature = "testing")]

@@ -149,7 +149,7 @@ impl Shard {
     }
 
     pub fn on_link(&mut self, id: NodeId) {
-        self.cx.view.peers.link(id);
+        self.cx.view.peers.link(id, self.cx.view.now);
         self.replica.iter_mut().for_each(|replica| replica.repeat_questions(id));
         if self.asked().contains(&id) {
             self.send_report(id, true);
@@ -203,11 +203,15 @@ impl Shard {
         let cx = &mut self.cx;
         self.replica.iter_mut().for_each(|replica| replica.screen(from, &mut report, cx));
         if let Some(reading) = report.replica.as_ref().and_then(|replica| replica.history.clock) {
+            let is_first = !cx.clocks.has_sample(from);
             cx.view.clocks.on_reading(from, reading, cx.view.now);
+            if is_first {
+                cx.view.clocks.review(&cx.view.members, cx.view.now);
+            }
         }
         let begins_to_ask = report.asks && cx.peers.asking(cx.now).all(|id| id != from);
-        let (fitness, is_gone) = (report.fitness, report.is_gone);
-        let (before, has_same_members) = cx.view.peers.set_report(from, report, cx.view.now);
+        let (fitness, is_gone, was_deaf) = (report.fitness, report.is_gone, cx.peers.is_deaf(from));
+        let (before, has_same_members) = cx.view.peers.set_report(from, report, cx.view.id, cx.view.now);
         if fitness != before.fitness {
             self.router.hurry(cx.now);
         }
@@ -222,7 +226,7 @@ impl Shard {
         }
         let cx = &mut self.cx;
         if let Some(replica) = self.replica.as_mut().filter(|_| cx.members.is_replica(from)) {
-            if fitness != Fitness::Unable && before.fitness == Fitness::Unable {
+            if fitness != Fitness::Unable && before.fitness == Fitness::Unable || cx.peers.is_deaf(from) && !was_deaf {
                 replica.repeat_questions(from);
             }
             replica.on_report(from, before.replica.filter(|_| was_reachable).as_ref(), cx);

@@ -10,7 +10,7 @@ use dynomite_ring::TokenSet;
 use crate::clocks::Clocks;
 use crate::effect::FUNCTIONS;
 use crate::members::{Member, Members, Ring};
-use crate::message::{Content, Fitness, ReplicaReport};
+use crate::message::{Content, ReplicaReport};
 use crate::peers::Peers;
 use crate::position::NodeId;
 use crate::settings::Settings;
@@ -29,7 +29,7 @@ pub struct View {
     pub members: Members,
     pub peers: Peers,
     pub now: Moment,
-    /// The time of this host, by which its datastore expires keys.
+    /// The time by which the datastore expires keys.
     pub wall_micros: u64,
     pub clocks: Clocks,
     /// False while the node stops, or its state forbids it to serve.
@@ -62,15 +62,14 @@ impl View {
     /// Returns true if the clock has become wrong or right.
     #[inline]
     pub fn set_time(&mut self, now: Moment, wall_micros: u64) -> bool {
-        (self.now, self.wall_micros) = (now, wall_micros);
-        self.clocks.set_time(now, wall_micros)
+        (self.now, self.wall_micros) = (now, self.clocks.of_datastore(wall_micros));
+        self.clocks.set_time(now, self.wall_micros)
     }
 
-    /// Returns true if this node's clock is wrong, and a replica of its datacenter with a right one can take its calls.
-    /// This datastore would give keys wrong deadlines, and find them expired too early or too late.
+    /// Returns true if this node's clock is wrong, and a replica of its datacenter has a right one. Its calls then wait for that
+    /// replica, because this datastore would give keys wrong deadlines, and find them expired too early or too late.
     pub fn defers_to_clock(&self) -> bool {
-        let is_better = |id| self.clocks.is_right(id) && self.peers.fitness(id, self.now) == Fitness::Fit;
-        self.clocks.is_wrong() && self.members.group().any(is_better)
+        self.clocks.is_wrong() && self.members.group().any(|id| self.clocks.is_right(id))
     }
 
     #[inline]

@@ -74,6 +74,11 @@ fn found(effect: &Effect) -> Option<u64> {
     u64::try_from(effect.head.probe).ok().filter(|_| effect.head.kind != Kind::FieldProbe && Rule::Life.holds())
 }
 
+/// Returns true if an effect with this stamp belongs to a life that begins after the deadline.
+pub fn follows(effect: &Effect, stamp: Stamp, deadline: u64) -> bool {
+    stamp.millis() >= deadline && found(effect).is_none_or(|found| found > deadline)
+}
+
 /// Returns the deadline that an entry gives the key right behind this update.
 fn set_behind(entry: &Entry, update: &Effect) -> Option<u64> {
     let behind = entry.effects().skip_while(|one| one.command.as_ptr() != update.command.as_ptr()).skip(1);
@@ -156,10 +161,10 @@ impl Lives {
             && deadlines.any(|deadline| self.is_reborn(deadline, now) && !is_extended(deadline))
     }
 
-    /// Returns true for a deadline of an earlier life, which must not end the present one.
-    pub fn is_stale(&self, entry: &Entry, effect: &Effect, now: u64) -> bool {
+    /// Returns the deadline that an effect sets, if it is that of an earlier life and so must not end the present one.
+    pub fn stale_deadline(&self, entry: &Entry, effect: &Effect, now: u64) -> Option<u64> {
         let deadline = effect.head.deadline.filter(|_| effect.head.kind == Kind::Deadline && Rule::Life.holds());
-        entry.stamp() < self.created && deadline.is_some_and(|deadline| self.is_reborn(deadline, now))
+        deadline.filter(|deadline| entry.stamp() < self.created && self.is_reborn(*deadline, now))
     }
 
     /// Returns true if a change of the deadline shows that this replica has mixed two lives. Either an extension comes after the

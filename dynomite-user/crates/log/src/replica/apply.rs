@@ -85,7 +85,9 @@ impl Replica {
         // Entries that are concurrent with this one were dropped.
         let is_unmergeable = !entry.seen.includes(self.store.floor());
         let mut copies = Vec::new();
+        self.replay.on_entry(self.streams.is_new(entry));
         for effect in entry.effects() {
+            let is_replaced = self.is_replaced_later(entry, &effect, cx);
             match effect.head.kind {
                 _ if !concerns(entry, &effect, cx) => {}
                 kind if kind != Kind::Message && !is_served(&effect, cx) => cx.counts.effects_failed += 1,
@@ -98,7 +100,7 @@ impl Replica {
                 Kind::Flush => self.plan_flush(entry, &effect, &reached, flight, cx),
                 Kind::Image if is_unmergeable => flight.steps.push(Step::Raise(effect.key, Trouble::Differs)),
                 Kind::Image => {
-                    let deadline = effect.head.deadline;
+                    let deadline = if is_replaced { Some(FAR.cast_unsigned()) } else { effect.head.deadline };
                     copies.push(Copy { deadline, restore: effect, trouble: None, extended_to: 0 });
                 }
                 kind => {
@@ -111,6 +113,7 @@ impl Replica {
                         true => self.merge(entry, effect, &reached, cx),
                         false => Merged::unopposed(entry, effect),
                     };
+                    merged.is_replaced_later = is_replaced && merged.effects.len() == 1;
                     cx.counts.conflicts += u64::from(merged.setting.is_concurrent);
                     // The datastore has writes that the origin has not seen, and whose entries are gone.
                     if is_unmergeable || meets_unlogged {
@@ -181,14 +184,17 @@ impl Replica {
             flight.steps.push(Step::Raise(key.clone(), Trouble::Lacks));
         }
         let bare = flight.batch.select_for(key);
-        for (number, Merged { effects, setting, is_skipped_creation, .. }) in sequence.iter().enumerate() {
+        for (number, Merged { effects, setting, is_skipped_creation, is_replaced_later, .. }) in
+            sequence.iter().enumerate()
+        {
             if *is_skipped_creation {
                 flight.batch.push_words(&[b"PEXPIRETIME", bare]);
                 flight.steps.push(Step::Probe { key: key.clone(), there: ABSENT, setting: *setting, extension: None });
             }
             for (at, (effect, ending)) in effects.iter().enumerate() {
                 let behind = effects[at + 1..].iter().chain(sequence[number + 1..].iter().flat_map(|one| &one.effects));
-                let keeps_alive = (effect.head.deadline.is_some() || ending.is_some()) && is_extended(behind);
+                let keeps_alive =
+                    (effect.head.deadline.is_some() || ending.is_some()) && is_extended(behind) || *is_replaced_later;
                 self.plan_effect((key, bare), (effect, ending.filter(|_| !keeps_alive)), *setting, keeps_alive, flight);
             }
         }

@@ -26,6 +26,8 @@ pub struct Archive {
     saves: Saves,
     /// The files were asked for since the last connection began.
     has_asked: bool,
+    /// A file was damaged at the start, and the datastore has not been complete since.
+    has_damage: bool,
 }
 
 #[derive(Clone, Default)]
@@ -50,6 +52,14 @@ impl Archive {
 
     pub fn files(&self) -> &[FileStart] {
         &self.files
+    }
+
+    pub fn has_damage(&self) -> bool {
+        self.has_damage
+    }
+
+    pub fn set_damage(&mut self, has_damage: bool) {
+        self.has_damage = has_damage;
     }
 
     pub fn forget_files(&mut self) {

@@ -4,12 +4,14 @@
 //! 2. It then asks each witness for a sample of the shard's keys (`samples`), and looks for them when it has the same entries.
 //! 3. If it lacks over half of each sample, it is rebuilt. That rebuild keeps the keys that only this datastore has.
 //!
-//! The replica serves meanwhile, unless its datastore may just have restarted. It begins to be a source only after a new count.
+//! The replica serves meanwhile, unless its datastore may just have restarted. It begins to be a source only after a new count,
+//! and each batch that reads keys for other replicas counts, too. So the absence of a lost key reaches no other replica.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
+use dynomite_protocol::resp::info_fields::value_of;
 
 use super::Replica;
 use super::flight::Flight;
@@ -28,7 +30,7 @@ use crate::version::Version;
 use crate::view::View;
 
 const COUNT_PERIOD: Duration = Duration::from_secs(1);
-/// A connection is new until the other replicas have had the time to report new counts.
+/// A connection is new until a complete replica has had this time to report new counts, and no check was given up in it.
 const NEW_FOR: Duration = Duration::from_secs(3);
 /// Counts can differ for good, as with hash tags. After a sample without a loss they are ignored for so long, unless they fall.
 const PAUSE: Duration = Duration::from_secs(30);
@@ -75,6 +77,15 @@ struct Check {
     step: Step,
 }
 
+impl Check {
+    /// Returns true if the datastore lacks more keys than it had. A datastore that catches up has got further keys since its count.
+    fn shows_loss(&self, witness_count: u64) -> bool {
+        let lacking =
+            u128::from(witness_count) * u128::from(self.missing) / u128::from(self.found + self.missing).max(1);
+        self.missing >= MISSING_MIN && (self.missing > self.found || self.own.is_new && lacking > self.own.now.into())
+    }
+}
+
 #[derive(Clone)]
 enum Step {
     Due,
@@ -88,7 +99,8 @@ enum Step {
 /// The commands of a batch that serve this file and `samples`, in this order.
 #[derive(Clone, Default)]
 pub struct Inquiry {
-    has_info: bool,
+    /// The wall time at which INFO was planned.
+    info_at: Option<u64>,
     sample: Option<Box<Sample>>,
     lookups: Vec<Lookup>,
 }
@@ -103,12 +115,22 @@ impl Audit {
         self.check.as_ref().is_some_and(|check| check.own.is_new)
     }
 
+    /// Returns true while a key that the datastore lacks may be a lost one.
+    pub fn doubts_absence(&self) -> bool {
+        self.check.as_ref().is_some_and(|check| check.own.is_new || check.own.has_fallen())
+    }
+
     /// A new connection has got this reply to INFO.
     pub fn on_greeting(&mut self, info: &[u8], view: &View) {
         (self.new_until, self.check) = (view.now + NEW_FOR, None);
         self.classes.iter_mut().for_each(|class| class.checks_at = Default::default());
         (self.counts, self.counts_at) =
             (KeyCounts::read(info, view.settings.databases, &view.ring.own), view.now + COUNT_PERIOD);
+    }
+
+    pub fn forget_question(&mut self, to: NodeId) {
+        let is_asked = |check: &&mut Check| check.witnesses[check.at] == to && matches!(check.step, Step::Asked(..));
+        self.check.iter_mut().filter(is_asked).for_each(|check| check.step = Step::Due);
     }
 
     pub fn hold_scan(&mut self, from: NodeId, scan: Message, now: Moment) {
@@ -162,12 +184,12 @@ impl Audit {
     }
 
     /// Adds the keys of one step, and goes on behind it.
-    fn tally(&mut self, found: u64, missing: u64, cursor: Bytes, now: Moment) {
+    fn tally(&mut self, (found, missing): (u64, u64), counts: KeyCounts, cursor: Bytes, now: Moment) {
         let Some(check) = &mut self.check else { return };
         (check.found, check.missing, check.step) = (check.found + found, check.missing + missing, Step::Due);
         if cursor != START && check.found + check.missing < KEYS_ENOUGH {
             check.cursor = cursor;
-        } else if check.missing < MISSING_MIN || check.missing <= check.found {
+        } else if !check.shows_loss(counts.of(check.class)) {
             self.pass(now);
         } else if check.at + 1 < check.witnesses.len() {
             (check.at, check.cursor, check.found, check.missing) = (check.at + 1, START, 0, 0);
@@ -190,7 +212,7 @@ impl Replica {
             self.audit.is_stale |= !self.phase.is_whole();
             return self.release_scans(cx);
         };
-        if self.session.flight().is_some_and(|flight| flight.inquiry.has_info) || self.audit.is_stale {
+        if self.session.flight().is_some_and(|flight| flight.inquiry.info_at.is_some()) || self.audit.is_stale {
             return;
         }
         let is_lost = |check: &mut Check| match check.step {
@@ -201,7 +223,10 @@ impl Replica {
             Step::Answered(_, at) => cx.now.since(at) >= ANSWER_TIMEOUT,
             Step::Due | Step::Proven => false,
         };
-        self.audit.check.take_if(is_lost);
+        let was_blocking = self.audit.check.take_if(is_lost).is_some_and(|check| check.own.is_new);
+        if was_blocking || cx.now < self.audit.new_until && cx.sources().next().is_none() {
+            self.audit.new_until = cx.now + NEW_FOR;
+        }
         if self.audit.check.is_none() {
             self.audit.begin_check_if_due(counts, cx);
         }
@@ -232,10 +257,11 @@ impl Replica {
 
     /// Adds the reads that follow the entries of a batch.
     pub(super) fn plan_inquiry(&mut self, flight: &mut Flight, view: &View) {
-        let is_due = self.audit.counts_at <= view.now || self.audit.is_stale && self.phase.is_whole();
+        let gives_keys = self.audited_counts(view).is_some() && self.may_give_keys(view);
+        let is_due = self.audit.counts_at <= view.now || self.audit.is_stale && self.phase.is_whole() || gives_keys;
         if self.audit.counts.is_some() && (is_due || self.samples.needs_counts()) {
-            (flight.inquiry.has_info, self.audit.counts_at) = (true, view.now + COUNT_PERIOD);
-            flight.batch.push_words(&[b"INFO", b"keyspace", b"persistence"]);
+            (flight.inquiry.info_at, self.audit.counts_at) = (Some(view.wall_micros), view.now + COUNT_PERIOD);
+            flight.batch.push_words(&[b"INFO", b"keyspace", b"persistence", b"server"]);
         }
         if let Some(Check { step: Step::Answered(sample, _), .. }) = &self.audit.check
             && flight.applied.includes(&sample.taken)
@@ -247,12 +273,18 @@ impl Replica {
     }
 
     pub(super) fn complete_inquiry(&mut self, flight: &mut Flight, replies: &mut Frames<'_>, cx: &mut Context) {
-        let Inquiry { has_info, sample, lookups } = std::mem::take(&mut flight.inquiry);
-        if has_info {
+        let Inquiry { info_at, sample, lookups } = std::mem::take(&mut flight.inquiry);
+        if let Some(asked) = info_at {
             let info = replies.take_one();
+            let time = value_of(&String::from_utf8_lossy(info), "server_time_usec").and_then(|time| time.parse().ok());
+            time.into_iter()
+                .for_each(|time| cx.view.clocks.on_datastore_time(time, (flight.sent_at, asked), cx.view.now));
             (self.audit.counts, self.audit.is_stale) =
                 (KeyCounts::read(info, cx.settings.databases, &cx.ring.own), false);
             self.archive.on_info(info, self.store.floor());
+            if let Some(counts) = self.audited_counts(cx).filter(|_| self.audit.check.is_none()) {
+                self.audit.begin_check_if_due(counts, cx);
+            }
         }
         if let Some(sample) = sample {
             let own: Vec<Option<i64>> = sample.keys.iter().map(|_| integer(replies.take_one())).collect();
@@ -262,18 +294,18 @@ impl Replica {
     }
 
     /// `own` has the datastore's deadline for each key of the sample.
-    fn compare_with(&mut self, Sample { id, keys, cursor, taken, .. }: Sample, own: &[Option<i64>], view: &View) {
+    fn compare_with(&mut self, Sample { id, keys, cursor, taken, counts }: Sample, own: &[Option<i64>], view: &View) {
         if !matches!(&self.audit.check, Some(Check { step: Step::Answered(one, _), .. }) if one.id == id) {
             return;
         }
         let Some(changed) = self.keys_changed_since(&taken) else { return self.audit.check = None };
-        let counts = |key: &Bytes, deadline: Option<u64>| {
+        let is_counted = |key: &Bytes, deadline: Option<u64>| {
             deadline.is_none_or(|deadline| deadline > view.wall_micros / 1000 + LIFE_MILLIS_MIN)
                 && self.is_comparable(key, &changed, view)
         };
         let own =
-            keys.iter().zip(own).filter(|((key, deadline), _)| counts(key, *deadline)).filter_map(|(_, own)| *own);
+            keys.iter().zip(own).filter(|((key, deadline), _)| is_counted(key, *deadline)).filter_map(|(_, own)| *own);
         let (missing, found): (Vec<i64>, Vec<i64>) = own.partition(|deadline| *deadline == ABSENT);
-        self.audit.tally(found.len() as u64, missing.len() as u64, cursor, view.now);
+        self.audit.tally((found.len() as u64, missing.len() as u64), counts, cursor, view.now);
     }
 }

@@ -73,7 +73,8 @@ impl Replica {
         self.plan_inquiry(&mut flight, cx);
         self.plan_readings(&mut flight, cx);
         self.plan_search(&mut flight, jobs, cx);
-        let is_due = self.pace.idle_for(cx.now) >= IDLE_PERIOD;
+        let is_due = self.pace.idle_for(cx.now) >= IDLE_PERIOD
+            || self.phase.is_whole() && self.markers.lacks_warning(&cx.clocks);
         let is_sent = flight.batch.count() > 0 || is_due;
         self.plan_policy(&mut flight, is_sent || !jobs.is_empty(), cx);
         let has_bare_libraries = self.libraries.plan(&mut flight);
@@ -222,10 +223,18 @@ impl Replica {
         }
         // The log keeps the entry, and counts only its length.
         effects.shrink_to_fit();
-        let is_deposed = flight.decides() && flight.term != self.election.led_term();
-        if is_deposed {
+        // The clock has jumped during the batch, so its deadlines and its reads may be wrong.
+        let is_mistimed = (flight.has_writes || !flight.jobs.is_empty()) && cx.defers_to_clock();
+        if is_mistimed && flight.decides() {
+            self.election.step_down("its clock has jumped during a decision");
+        }
+        if flight.decides() && flight.term != self.election.led_term() {
             self.taint(&effects.into(), cx);
             flight.abandon_jobs(Failure::Unconfirmed, cx);
+        } else if is_mistimed {
+            flight.entry.into_iter().for_each(|entry| self.make_entry(&flight, entry, Bytes::new(), &[], cx));
+            self.taint(&effects.into(), cx);
+            flight.return_jobs(Event::Voided, cx);
         } else {
             if let Some(entry) = flight.entry {
                 self.make_entry(&flight, entry, effects.into(), &answers, cx);

@@ -298,7 +298,9 @@ impl Replica {
         if !self.dirty.wants_any() || !self.phase.is_whole() {
             return;
         }
-        for key in self.dirty.without_better_value(self.streams.is_catching_up(), cx) {
+        let keys = self.dirty.without_better_value(self.streams.is_catching_up(), cx);
+        self.report_expired(&keys, cx);
+        for key in keys {
             if self.dirty.trouble(&key) == Some(Trouble::Tainted) {
                 cx.calls.on_void_kept(cx.now);
             }
@@ -317,11 +319,17 @@ impl Replica {
         }
     }
 
+    /// Returns true if the next batch may read values for other replicas.
+    pub(super) fn may_give_keys(&self, view: &View) -> bool {
+        let has_want = self.copying.questions.iter().any(|(_, question, _)| matches!(question, Message::Want { .. }));
+        !self.audit.doubts_absence() && (has_want || self.due_images(view).next().is_some())
+    }
+
     pub(super) fn plan_readings(&mut self, flight: &mut Flight, cx: &mut Context) {
         self.copying.questions.retain(|(.., at)| cx.now.since(*at) < ANSWER_TIMEOUT);
         let reached = self.reached(&flight.applied);
         let is_ready = |(_, question, _): &(NodeId, Message, Moment)| match question {
-            Message::Want { after, .. } => reached.includes(after),
+            Message::Want { after, .. } => reached.includes(after) && !self.audit.doubts_absence(),
             // A datastore that has restarted lacks keys of the entries that this replica has reported.
             _ => reached.includes(self.streams.known()),
         };
@@ -358,13 +366,18 @@ impl Replica {
                     let (value, trouble) = (read_dump(&key, replies), self.dirty.trouble(&key));
                     // The key belongs to another shard of this node.
                     let value = if cx.holds(&key) { value } else { Some((None, None)) };
-                    let trouble = if value.is_some() { trouble } else { Some(Trouble::Tainted) };
+                    let may_be_expired = cx.defers_to_clock() || cx.clocks.was_ahead(cx.wall_micros);
+                    let is_right = value.is_some_and(|(dump, _)| dump.is_some() || !may_be_expired);
+                    let trouble = if is_right { trouble } else { Some(Trouble::Tainted) };
                     let (dump, deadline) = value.filter(|_| trouble != Some(Trouble::Tainted)).unwrap_or_default();
                     let extended_to = self.dirty.extended_to(&key);
                     Image { key, dump: dump.map(Bytes::copy_from_slice), deadline, trouble, extended_to }
                 };
-                let images = keys.into_iter().map(image).collect();
-                if self.phase.is_whole() && !flight.is_overtaken {
+                let images: Vec<Image> = keys.into_iter().map(image).collect();
+                if self.audit.doubts_absence() {
+                    let (keys, after) = (images.into_iter().map(|image| image.key).collect(), Vector::default());
+                    self.copying.questions.push_front((to, Message::Want { id, keys, after }, cx.now));
+                } else if self.phase.is_whole() && !flight.is_overtaken {
                     let taken = self.reached(&flight.applied);
                     self.send_when_committed(to, Message::Images { id, images, taken }, cx.now + ANSWER_TIMEOUT, cx);
                 }
@@ -406,26 +419,31 @@ impl Replica {
         self.copying.images_at = cx.now;
     }
 
+    /// Returns the keys whose images this replica is to log now.
+    fn due_images<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a Bytes> {
+        let is_due = self.dirty.count(Trouble::Differs) > 0 && self.copying.images_at <= view.now;
+        let delay = if is_due { IMAGE_DELAY + IMAGE_TURN * view.rank() } else { Duration::ZERO };
+        let due = self.dirty.iter().take_while(move |_| is_due).filter(move |(_, dirty)| {
+            dirty.trouble() == Trouble::Differs && (dirty.is_urgent() || view.now.since(dirty.since()) >= delay)
+        });
+        due.map(|(key, _)| key)
+    }
+
     /// Returns true if the batch makes an entry of images.
     pub(super) fn plan_images(&mut self, flight: &mut Flight, cx: &mut Context) -> bool {
         if self.dirty.count(Trouble::Differs) == 0 || cx.now < self.copying.images_at {
             return false;
         }
+        let due: Vec<Bytes> = self.due_images(cx).take(self.copying.keys_max()).cloned().collect();
         self.copying.images_at = cx.now + IMAGE_PERIOD;
         // An image that contains an open decision shares its fate, so it is a decision itself.
         let is_decision = self.reached(&flight.applied) != flight.applied;
         let has_backlog = self.streams.is_fetching() || self.store.next(&flight.applied).is_some();
-        if is_decision && !self.may_decide(flight) || has_backlog || self.is_full(cx) || flight.has_copies {
+        let must_wait = has_backlog || self.is_full(cx) || flight.has_copies || self.audit.doubts_absence();
+        if due.is_empty() || must_wait || is_decision && !self.may_decide(flight) {
             return false;
         }
-        let delay = IMAGE_DELAY + IMAGE_TURN * cx.rank();
-        let due = self.dirty.iter().filter(|(_, dirty)| {
-            dirty.trouble() == Trouble::Differs && (dirty.is_urgent() || cx.now.since(dirty.since()) >= delay)
-        });
-        flight.imaged = due.map(|(key, _)| key.clone()).take(self.copying.keys_max()).collect();
-        if flight.imaged.is_empty() {
-            return false;
-        }
+        flight.imaged = due;
         for key in &flight.imaged {
             push_image(key, &mut flight.batch, cx);
             encode::bulk(key, &mut flight.written);
@@ -443,7 +461,7 @@ impl Replica {
     ) {
         for key in &flight.imaged {
             let value = read_dump(key, replies).filter(|_| self.dirty.trouble(key) == Some(Trouble::Differs));
-            let Some((dump, deadline)) = value else { continue };
+            let Some((dump, deadline)) = value.filter(|_| !self.audit.doubts_absence()) else { continue };
             // The image of an evicted key would delete it everywhere.
             let is_unchecked = self.dirty.get(key).is_some_and(|dirty| !dirty.is_agreed() && !dirty.is_urgent());
             if dump.is_none() && is_unchecked && self.eviction.may_have_evicted() {

@@ -101,6 +101,10 @@ impl Eviction {
     }
 }
 
+fn has_near_source(view: &View) -> bool {
+    view.sources().any(|(member, _)| member.datacenter == view.members.datacenter)
+}
+
 /// Returns true if the reply or the effect of a request depends on what its keys hold.
 fn needs_value(request: &Request<'_>) -> bool {
     let is_option = |word: &[u8]| [&b"get"[..], b"keepttl"].iter().any(|option| word.eq_ignore_ascii_case(option));
@@ -133,8 +137,7 @@ impl Replica {
     /// Adds the commands that find the missing keys of cached reads and of new decisions. These jobs wait for a later batch.
     pub(super) fn plan_search(&mut self, flight: &mut Flight, jobs: &mut VecDeque<Job>, cx: &mut Context) {
         let (mut keys, view): (BTreeSet<Bytes>, _) = (cx.cached_reads.begin_batch().cloned().collect(), &cx.view);
-        let has_source = || view.sources().any(|(member, _)| member.datacenter == view.members.datacenter);
-        let searches = self.eviction.has_evicted && has_source();
+        let searches = self.eviction.has_evicted && has_near_source(view);
         for job in jobs.iter_mut().filter(|job| job.search != Search::Done) {
             // A blocking command tries again whenever a key is copied, and most of its keys are missing.
             let is_due = searches && job.search == Search::Due && job.term.is_some() && job.call.wait.is_none();
@@ -161,8 +164,7 @@ impl Replica {
         for job in flight.jobs.iter().filter(|_| flight.decides() && flight.has_writes) {
             each_request(&job.job.call.frames, |request| has_searched |= needs_value(request));
         }
-        let has_source = view.sources().any(|(member, _)| member.datacenter == view.members.datacenter);
-        if has_searched && has_source && !self.eviction.is_random && Rule::Evicted.holds() {
+        if has_searched && has_near_source(view) && !self.eviction.is_random && Rule::Evicted.holds() {
             self.election.step_down("its datastore has evicted nearly all keys during a decision");
         }
     }

@@ -10,13 +10,14 @@ use dynomite_base::Moment;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::resp::{encode, transaction, trimming};
-use dynomite_protocol::{Command, Database, Flags, Protocol, Request, Routing, ScriptUse, Stateful};
+use dynomite_protocol::{Command, Database, Flags, Protocol, Request, Routing, Stateful};
 
 use super::Replica;
 use super::eviction::Search;
 use super::flight::Flight;
 use super::observe::{Observed, plan_command};
-use crate::batch::{Batch, Frames};
+use super::scripts::{in_own_database, plan_script};
+use crate::batch::Frames;
 use crate::call::{Call, Failure, Level, Replies};
 use crate::context::{Context, Event};
 use crate::effect::forms::{Form, write_flush};
@@ -24,7 +25,7 @@ use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer, move_into, name_in
 use crate::entry::Term;
 use crate::message::Trouble;
 use crate::position::Vector;
-use crate::recorder::{self, owners};
+use crate::recorder;
 use crate::rules::Rule;
 use crate::view::View;
 
@@ -57,7 +58,7 @@ pub struct Running {
 }
 
 #[derive(Clone)]
-enum Planned {
+pub(super) enum Planned {
     /// The ranges are in the frames of the call.
     Command {
         frame: Range<usize>,
@@ -283,25 +284,6 @@ impl Replica {
         Planned::Command { command, args: request.args, key, observed, frame, rewritten }
     }
 
-    /// Returns the last arguments of a script, which only the recorder sees.
-    fn recorder_arguments(&self, request: &Request<'_>, call: &Call, flight: &Flight, view: &View) -> Vec<Vec<u8>> {
-        let (mut words, datacenters, command) = (Vec::new(), view.ring.datacenters(), request.command);
-        if let Some(rule) = owners::rule(view)
-            && (command.script != ScriptUse::Function
-                || self.libraries.records(request.argument(1).unwrap_or_default()))
-        {
-            words.extend([rule, owners::OWNERS.into()]);
-        }
-        if datacenters > 1 && (command.script != ScriptUse::Function || self.libraries.may_add_entries()) {
-            words.extend([format!("{}/{datacenters}", view.members.datacenter).into(), recorder::DATACENTER.into()]);
-        }
-        let forbidden = if flight.decides() { self.forbidden_keys(call.database(), view) } else { Vec::new() };
-        if !forbidden.is_empty() {
-            words.extend([forbidden, recorder::FORBIDS.into()]);
-        }
-        words
-    }
-
     /// Appends the effects of the jobs, and returns their replies. `records` are those of their scripts.
     pub(super) fn complete_jobs(
         &mut self,
@@ -437,65 +419,4 @@ fn plan_flush(request: &Request<'_>, selected: Database, flight: &mut Flight, vi
     flight.batch.select(selected);
     flight.written.extend_from_slice(b"$-1\r\n");
     Planned::Flush(commands, databases)
-}
-
-fn plan_script(
-    request: &Request<'_>,
-    call: &Call,
-    hidden: &[Vec<u8>],
-    flight: &mut Flight,
-    cx: &mut Context,
-) -> Planned {
-    let (mut words, is_resp3): (Vec<&[u8]>, _) = (request.arguments().collect(), call.is_resp3);
-    let has_keys = request.has_valid_key_count();
-    let digest = match request.command.script {
-        ScriptUse::Text => has_keys.then(|| cx.recorder.remember(words[1])),
-        ScriptUse::Digest => Sha::try_from(words[1].to_ascii_lowercase()).ok(),
-        _ => None,
-    };
-    let known = digest.and_then(|digest| cx.recorder.find(&digest)).cloned();
-    let (batch, mut skipped) = (&mut flight.batch, usize::from(is_resp3));
-    let wrapped = match (&known, digest) {
-        (Some((text, _)), Some(digest)) if request.command.script == ScriptUse::Text => {
-            if !cx.recorder.checked.contains(&digest) {
-                batch.push_words(&[words[0], &recorder::syntax_check(text), b"0"]);
-                skipped += 1;
-            }
-            cx.recorder.wrap_script(text)
-        }
-        (Some((text, wrapped)), Some(digest)) => {
-            if cx.recorder.loaded.insert(digest) {
-                batch.push_words(&[b"SCRIPT", b"LOAD", &cx.recorder.wrap_script(text)]);
-                skipped += 1;
-            }
-            wrapped.to_vec()
-        }
-        // The datastore checks the arguments, and must not find the script without the recorder.
-        (None, Some(_)) => vec![b'0'; size_of::<Sha>()],
-        _ if request.command.script == ScriptUse::Text => cx.recorder.wrap_script(words[1]),
-        _ => words[1].to_vec(),
-    };
-    words[1] = &wrapped;
-    // The hidden arguments must not stand in for missing keys.
-    if has_keys {
-        words.extend(hidden.iter().map(Vec::as_slice));
-    }
-    if is_resp3 {
-        batch.push_words(&[b"HELLO", b"3"]);
-    }
-    batch.push_words(&words);
-    if is_resp3 {
-        batch.push_words(&[b"HELLO", b"2"]);
-    }
-    // The length of the list says where the records of this script end.
-    in_own_database(&[b"LLEN"], &[], batch, cx);
-    request.keys().for_each(|key| encode::bulk(&call.database().name(key), &mut flight.written));
-    Planned::Script { digest, skipped, is_resp3 }
-}
-
-/// Adds three commands, of which the second one works on the list of records.
-fn in_own_database(before: &[&[u8]], after: &[&[u8]], batch: &mut Batch, cx: &Context) {
-    batch.in_own_database(&cx.names, |batch| {
-        batch.push_words(&[before, &[cx.names.recording.as_bytes()], after].concat());
-    });
 }

@@ -1,4 +1,6 @@
-//! Finds the writes that are lost when a datastore becomes the source of all others, and reports them as a `Loss`.
+//! Finds the writes that no datastore has any more, and reports them as a `Loss`.
+
+use bytes::Bytes;
 
 use super::Replica;
 use crate::context::Context;
@@ -26,6 +28,21 @@ impl Replica {
         let lacks_keys = survey.marker.as_ref().is_some_and(|marker| !marker.is_whole);
         if entries > 0 || lacks_keys {
             self.report_loss(entries.max(1), "no datastore has them, and the logs have dropped them", cx);
+        } else if self.archive.has_damage() {
+            self.report_loss(1, "a file of the log is damaged, and may have had writes that no datastore has", cx);
+        }
+    }
+
+    /// No replica has a better value for these keys. A datastore that loads its file drops a key whose old deadline has passed.
+    pub(super) fn report_expired(&mut self, keys: &[Bytes], cx: &mut Context) {
+        let is_lost = |key: &&Bytes| self.dirty.extended_to(key) > cx.wall_micros / 1000;
+        let lost = keys.iter().filter(is_lost).count() as u64;
+        if lost > 0 && self.replay.has_begun() && !self.eviction.may_have_evicted() {
+            self.report_loss(
+                lost,
+                "their keys have expired in every datastore before the log could extend them again",
+                cx,
+            );
         }
     }
 

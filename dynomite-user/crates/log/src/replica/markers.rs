@@ -4,6 +4,7 @@ use dynomite_ring::TokenSet;
 
 use super::Replica;
 use super::flight::Flight;
+use crate::clocks::Clocks;
 use crate::context::Context;
 use crate::marker::{Author, Executed, Marker, Place};
 use crate::phase::Stop;
@@ -62,6 +63,12 @@ impl Markers {
         &self.stored
     }
 
+    /// Returns true if the marker does not say yet that the clock is ahead.
+    pub fn lacks_warning(&self, clocks: &Clocks) -> bool {
+        clocks.ahead_until() > 0
+            && self.last.as_ref().and_then(|last| last.author).is_some_and(|one| one.ahead_until == 0)
+    }
+
     /// Returns true if the datastore has only markers of other shards.
     pub fn has_only_others(&self) -> bool {
         self.last.is_none() && self.has_any
@@ -107,6 +114,7 @@ impl Replica {
             has_wrong_keys: self.phase.is_whole() && (self.dirty.has_tainted() || !self.dirty.refused().is_empty()),
             is_merging: unlogged.is_some(),
             era: cx.stamps.era(),
+            ahead_until: cx.clocks.ahead_until(),
         };
         let (is_whole, is_sealed) = (self.phase.is_whole(), self.phase.stop() == Stop::Sealed);
         invariant!(!is_sealed || is_whole && self.dirty.is_empty(), "a sealed marker says all about its datastore");

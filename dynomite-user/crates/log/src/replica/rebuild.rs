@@ -156,6 +156,7 @@ impl Replica {
     pub(super) fn become_whole(&mut self, cx: &mut Context) {
         invariant!(!self.dirty.has_tainted(), "a datastore becomes whole only without a wrong value");
         self.phase.enter(Stage::Whole);
+        self.archive.set_damage(false);
         self.applied.join(self.store.floor());
         if let Some(unlogged) = self.identity.on_whole() {
             self.log_lost_entries(&unlogged.entries, cx);

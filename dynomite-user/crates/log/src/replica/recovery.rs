@@ -76,6 +76,7 @@ impl Replica {
             checkpoints: Default::default(),
             files: Default::default(),
             archive: Archive::recover(recovered.files),
+            replay: Default::default(),
             loss: recovered.loss,
             applied,
             speculation: Default::default(),
@@ -111,6 +112,7 @@ impl Replica {
         replica.streams.add_known(replica.store.logged());
         replica.stream = OwnStream::inherit(origin, replica.store.logged().get(origin));
         if is_damaged {
+            replica.archive.set_damage(true);
             replica.lose_wholeness("a file of its log is damaged", cx);
         }
         if is_new || (is_damaged || !is_complete) && Rule::Incarnation.holds() {
@@ -180,13 +182,17 @@ impl Replica {
         self.session.on_greeted(cx.random.u64(1..));
         self.libraries.invalidate();
         self.listing.take();
+        self.replay = Default::default();
         self.window.clear();
         cx.recorder.loaded.clear();
         cx.watches.touch_all();
         cx.waiters.touch_all();
         self.streams.add_known(&self.applied);
         let marker = self.markers.last().cloned();
-        cx.stamps.see_era(marker.as_ref().and_then(|marker| marker.author).map_or(0, |author| author.era));
+        if let Some(author) = marker.as_ref().and_then(|marker| marker.author) {
+            cx.stamps.see_era(author.era);
+            cx.view.clocks.see_ahead_until(author.ahead_until);
+        }
         let sealed = marker.as_ref().filter(|marker| marker.is_sealed && self.may_continue_from(marker));
         if let Some(sealed) = sealed {
             self.identity.continue_from(sealed);

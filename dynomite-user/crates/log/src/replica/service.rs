@@ -1,8 +1,10 @@
 //! Says how well a replica can serve, and when it may stop. `obstacle` is the only place that decides the former.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Replica;
+use crate::entry::Entry;
 use crate::members::Member;
 use crate::message::{Content, Fitness, History, ReplicaReport};
 use crate::phase::{DIVERGED, Stage, Stop};
@@ -168,7 +170,15 @@ impl Replica {
         let has_own = |member: &Member| {
             view.peers.last_report(member.id).is_some_and(|report| report.logged.includes(&self.own_entries()))
         };
-        let is_shared = view.others().any(has_own) || view.others().next().is_none();
+        // A follower commits before its leader does. A leader that has lost its term never learns of that commit.
+        let mut elsewhere = Vector::default();
+        view.others()
+            .filter_map(|member| view.peers.last_report(member.id))
+            .for_each(|one| elsewhere.join(&one.logged));
+        let is_own_commit =
+            |entry: &Arc<Entry>| entry.origin == self.election.base().stream && !entry.effects.is_empty();
+        let has_own_commit = self.election.leader(view).is_none() && self.store.beyond(&elsewhere).any(is_own_commit);
+        let is_shared = view.others().any(has_own) && !has_own_commit || view.others().next().is_none();
         let is_final = self.dirty.is_empty() && self.reached(&self.applied) == self.applied;
         self.phase.is_whole() && is_final && is_shared && !self.awaits_witnesses(view)
     }

@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::entry::Entry;
 use crate::message::{Content, Message, ReplicaReport};
 use crate::position::{NodeId, Origin, Vector};
+use crate::version::Version;
 use crate::view::View;
 
 /// The limit of the entries that wait for earlier ones. Those that are dropped are fetched later.
@@ -250,7 +251,10 @@ impl Replica {
         let Some((since, target)) = &mut self.streams.catch_up else { return };
         let mut available = self.store.logged().clone();
         near().flatten().for_each(|report| available.join(&report.logged));
-        if target.is_some() || near().all(|report| report.is_some()) || view.now.since(*since) >= REPORTS_TIMEOUT {
+        // A process may have started with a wrong clock.
+        let knows_clock = |id| id == view.id || view.clocks.has_sample(id) || view.version < Version::HISTORIES;
+        let has_heard_all = near().all(|report| report.is_some()) && view.members.group().all(knows_clock);
+        if target.is_some() || has_heard_all || view.now.since(*since) >= REPORTS_TIMEOUT {
             let target = target.get_or_insert_with(|| available.clone());
             target.meet(&available);
             if self.applied.includes(target) {

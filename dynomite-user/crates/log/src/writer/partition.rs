@@ -149,7 +149,7 @@ impl Writer {
                 None => {
                     let mut shard = Shard::new(self.cx.for_shard(tokens));
                     shard.router.failure = self.partition.has_failed.then_some(Failure::DiskFailed);
-                    self.links.ids().for_each(|id| shard.cx.view.peers.link(id));
+                    self.links.ids().for_each(|id| shard.cx.view.peers.link(id, self.cx.now));
                     self.insert(shard);
                 }
             }

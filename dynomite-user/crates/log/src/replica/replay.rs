@@ -1,0 +1,64 @@
+//! Keeps keys alive while a datastore that has restarted gets entries again.
+//!
+//! Those entries are as old as the datastore's last save, so many of their deadlines have passed. A key must not expire by such a
+//! deadline if a later entry has found the key with it and has extended it: after a power failure no replica would have the key.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Replica;
+use crate::effect::{Effect, Kind};
+use crate::entry::Entry;
+use crate::merge::may_have_expired;
+use crate::rules::Rule;
+use crate::view::View;
+
+/// For each key and deadline the last effect that has replaced it: its entry, and the address of its command in that entry.
+type Replacements = HashMap<(Bytes, u64), (Arc<Entry>, usize)>;
+
+#[derive(Clone, Default)]
+pub struct Replay {
+    /// It is built when the first deadline has passed, and dropped behind the last entry that is applied again.
+    replacements: Option<Replacements>,
+    has_begun: bool,
+}
+
+impl Replay {
+    /// Returns true if the datastore has got entries again on this connection.
+    pub fn has_begun(&self) -> bool {
+        self.has_begun
+    }
+
+    /// The datastore gets an entry.
+    #[inline]
+    pub fn on_entry(&mut self, is_new: bool) {
+        self.has_begun |= !is_new;
+        self.replacements.take_if(|_| is_new);
+    }
+}
+
+impl Replica {
+    /// Returns true if an effect that is applied again sets a deadline that may have passed, and that a later effect replaces.
+    pub(super) fn is_replaced_later(&mut self, entry: &Entry, effect: &Effect, view: &View) -> bool {
+        let has_passed = |deadline: &u64| may_have_expired(deadline.cast_signed(), view.wall_micros / 1000);
+        let Some(deadline) = effect.head.deadline.filter(has_passed).filter(|_| !self.streams.is_new(entry)) else {
+            return false;
+        };
+        let replacements = self.replay.replacements.get_or_insert_with(|| {
+            let mut all = Replacements::new();
+            for later in self.store.beyond(&self.applied).filter(|_| Rule::Replay.holds()) {
+                for change in later.effects().filter(|change| change.head.kind == Kind::Deadline) {
+                    let place = (later.clone(), change.command.as_ptr().addr());
+                    all.extend(u64::try_from(change.head.probe).ok().map(|found| ((change.key, found), place)));
+                }
+            }
+            all
+        });
+        replacements.get(&(effect.key.clone(), deadline)).is_some_and(|(later, address)| {
+            let is_same = (later.origin, later.number) == (entry.origin, entry.number);
+            if is_same { *address > effect.command.as_ptr().addr() } else { entry.is_within(&later.seen) }
+        })
+    }
+}
