@@ -26,8 +26,6 @@ const fn known(scenario: &'static str, always: &'static [Anomaly], sometimes: &'
 }
 
 pub const OF_THE_LOG: &[KnownFailure] = &[
-    // A large value fills the link, and heartbeats and later writes wait behind it.
-    known("large-value", &[Unavailable], &[]).losing(0),
     // The log's writer waits for the disk. Its node stays ready, and neither answers writes nor passes them on.
     known("disk-hangs", &[Unavailable], &[]).losing(0),
 ];

@@ -58,11 +58,6 @@ pub const KNOWN: &[Known] = &[
         example: Some((&[Feature::Flushes], &[Fault::FlushKeys], 0)),
     },
     cost(
-        "entries are sent again",
-        "Entries that are still on a slow link are fetched again, or sent by a new leader because heartbeats have waited behind them.",
-        &[Kind::Cost(Cause::Resends)],
-    ),
-    cost(
         "whole keys are copied",
         "A write of one member, or RENAME, copies its whole key.",
         &[Kind::Cost(Cause::WholeKeyCopies)],

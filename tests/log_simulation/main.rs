@@ -11,6 +11,8 @@
 //! Each rule in `PLANTED` is left out once, and a seed that passes with the rule must then fail. The rules that it lacks have scripted
 //! tests, which leave out a rule by `WITHOUT`.
 
+#[cfg(test)]
+mod bandwidth;
 mod clients;
 #[cfg(test)]
 mod clocks;

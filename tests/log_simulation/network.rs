@@ -1,10 +1,11 @@
 //! The links between the writers. A link keeps its order, and a cut only delays its messages.
-//! With a bandwidth, the messages wait at their sender, and arrive in pieces.
+//! With a bandwidth, the messages wait in the `Outbox` of their sender, and their bytes arrive a few at a time.
 
 use std::collections::VecDeque;
 
 use dynomite_log::NodeId;
 use dynomite_log::message::Envelope;
+use dynomite_log::outbox::Outbox;
 
 use crate::ring::index_of;
 use crate::world::World;
@@ -13,29 +14,26 @@ use crate::world::World;
 const LINK_SILENCE: u64 = 2000;
 /// The daemon closes a link with more unsent bytes.
 const UNSENT_MAX: usize = 640 << 20;
-/// The kernel still sends so many bytes of a link that was closed in order.
-const SOCKET_BYTES: usize = 256 << 10;
-
-/// A message that has not left its sender completely. Its copies in several queues share their entries.
-struct Outgoing {
-    envelope: Envelope,
-    /// The bytes that are still to be sent, and their time on the way.
-    left: usize,
-    delay: u64,
-}
 
 /// One end of a link.
 pub struct End {
     /// The id with which the other end has begun the link.
     peer: NodeId,
-    /// The messages to this end, each with the time of its arrival. An empty one stands for a piece of the next message.
+    /// The bytes to this end, each with the time of their arrival, and those of a message that is not complete.
     queue: VecDeque<(u64, Vec<u8>)>,
-    /// The messages from this end that wait for the bandwidth, and their bytes.
-    outbox: VecDeque<Outgoing>,
-    unsent: usize,
+    inbox: Vec<u8>,
+    /// The bytes from this end that wait for the bandwidth: in the socket, and before it.
+    socket: Vec<u8>,
+    outbox: Outbox,
     heard: u64,
     /// The other end has closed the link in a way that this one sees.
     is_ended: bool,
+}
+
+impl End {
+    fn unsent(&self) -> usize {
+        self.socket.len() + self.outbox.bytes()
+    }
 }
 
 /// A summary of a node's links. Most milliseconds need no look at them.
@@ -47,10 +45,16 @@ pub struct Traffic {
 }
 
 impl World {
+    #[cfg(test)]
+    pub fn has_unsent(&self) -> bool {
+        self.nodes.iter().flat_map(|node| node.links.values()).any(|end| end.unsent() > 10_000)
+    }
+
     /// Closes the links of a process that has ended.
     pub fn close_links(&mut self, at: usize, is_noticed: bool) {
         let peers: Vec<usize> = self.nodes[at].links.keys().copied().filter(|_| is_noticed).collect();
-        peers.into_iter().for_each(|peer| self.drain_link(at, peer, SOCKET_BYTES));
+        // The kernel still sends what the socket has.
+        peers.into_iter().for_each(|peer| self.drain_link(at, peer, self.nodes[at].links[&peer].socket.len()));
         for peer in std::mem::take(&mut self.nodes[at].links).into_keys() {
             self.nodes[peer].links.get_mut(&at).into_iter().for_each(|end| end.is_ended |= is_noticed);
             self.nodes[peer].traffic.arrives_at = 0;
@@ -86,8 +90,8 @@ impl World {
             }
             for (at, peer) in [(one, other), (other, one)] {
                 let Some(id) = self.nodes[peer].writer.as_ref().map(dynomite_log::Writer::id) else { continue };
-                let ((queue, outbox), node) = (Default::default(), &mut self.nodes[at]);
-                let end = End { peer: id, queue, outbox, unsent: 0, heard: self.now, is_ended: false };
+                let ((queue, inbox, socket, outbox), node) = (Default::default(), &mut self.nodes[at]);
+                let end = End { peer: id, queue, inbox, socket, outbox, heard: self.now, is_ended: false };
                 let Some(writer) = &mut node.writer else { continue };
                 node.links.insert(peer, end).into_iter().for_each(|old| writer.on_link_lost(old.peer));
                 writer.on_link(id);
@@ -109,8 +113,10 @@ impl World {
                 && let Some((_, bytes)) = end.queue.pop_front()
             {
                 writer.on_bytes(end.peer);
-                if !bytes.is_empty() {
-                    writer.on_message(end.peer, Envelope::decode(&bytes).ok().flatten().expect("a whole message").0);
+                end.inbox.extend(bytes);
+                while let Some((envelope, len)) = Envelope::decode(&end.inbox).expect("a valid message") {
+                    end.inbox.drain(..len);
+                    writer.on_message(end.peer, envelope).expect("valid pieces");
                 }
                 (end.heard, node.has_news) = (now, true);
             }
@@ -147,26 +153,26 @@ impl World {
             if self.nodes[at].links.get(&to).is_none_or(|end| end.peer != id) {
                 continue;
             }
-            let distance = if self.nodes[at].place.datacenter == self.nodes[to].place.datacenter { 0 } else { 25 };
-            let (delay, bytes, node) =
-                (distance + self.random.u64(..=self.jitter), encoded(&envelope), &mut self.nodes[at]);
-            let Some(end) = node.links.get_mut(&to) else { continue };
-            if end.unsent > UNSENT_MAX {
+            let (bytes, node) = (encoded(&envelope), &mut self.nodes[at]);
+            let (Some(end), Some(writer)) = (node.links.get_mut(&to), &mut node.writer) else { continue };
+            if end.unsent() > UNSENT_MAX {
                 self.abort_link(at, to);
                 continue;
             }
             node.sent = (node.sent.0 + 1, node.sent.1 + bytes.len() as u64);
-            if node.bandwidth.is_none() && end.outbox.is_empty() {
-                self.deliver(at, to, delay, bytes);
+            if node.bandwidth.is_none() && end.unsent() == 0 {
+                self.deliver(at, to, bytes);
             } else {
-                (end.unsent, node.traffic.may_have_unsent) = (end.unsent + bytes.len(), true);
-                end.outbox.push_back(Outgoing { envelope, left: bytes.len(), delay });
+                end.outbox.push(&envelope, writer.version(), (&mut end.socket, 0));
+                end.outbox.changed_load().into_iter().for_each(|load| writer.set_load(id, load));
+                node.traffic.may_have_unsent = true;
             }
         }
     }
 
-    fn deliver(&mut self, from: usize, to: usize, delay: u64, bytes: Vec<u8>) {
-        let node = &mut self.nodes[to];
+    fn deliver(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
+        let distance = if self.nodes[from].place.datacenter == self.nodes[to].place.datacenter { 0 } else { 25 };
+        let (delay, node) = (distance + self.random.u64(..=self.jitter), &mut self.nodes[to]);
         if let Some(end) = node.links.get_mut(&from) {
             node.traffic.arrives_at = node.traffic.arrives_at.min(self.now + delay);
             end.queue.push_back((self.now + delay, bytes));
@@ -176,12 +182,12 @@ impl World {
     /// Sends the bytes of one millisecond. As with TCP, the links share the bandwidth equally, and one that is cut takes none.
     pub fn drain_links(&mut self, at: usize) {
         let node = &mut self.nodes[at];
-        node.traffic.may_have_unsent = node.traffic.may_have_unsent && node.links.values().any(|end| end.unsent > 0);
+        node.traffic.may_have_unsent = node.traffic.may_have_unsent && node.links.values().any(|end| end.unsent() > 0);
         if !node.traffic.may_have_unsent {
             return;
         }
-        let is_active = |(to, end): &(&usize, &End)| end.unsent > 0 && !self.cuts.contains(&(at, **to));
-        let mut active: Vec<_> = node.links.iter().filter(is_active).map(|(to, end)| (end.unsent, *to)).collect();
+        let is_active = |(to, end): &(&usize, &End)| end.unsent() > 0 && !self.cuts.contains(&(at, **to));
+        let mut active: Vec<_> = node.links.iter().filter(is_active).map(|(to, end)| (end.unsent(), *to)).collect();
         let until = |millis: u64| node.bandwidth.map(|bandwidth| (bandwidth * millis / 1000) as usize);
         let mut budget = until(self.now + 1).zip(until(self.now)).map_or(usize::MAX, |(next, now)| next - now);
         // A link that needs less than its share leaves the rest to the others.
@@ -193,16 +199,15 @@ impl World {
         }
     }
 
-    fn drain_link(&mut self, at: usize, to: usize, mut bytes: usize) {
-        while bytes > 0
-            && let Some(end) = self.nodes[at].links.get_mut(&to)
-            && let Some(next) = end.outbox.front_mut()
-        {
-            let (part, delay) = (bytes.min(next.left), next.delay);
-            (bytes, next.left, end.unsent) = (bytes - part, next.left - part, end.unsent - part);
-            let whole = if next.left == 0 { end.outbox.pop_front() } else { None };
-            self.deliver(at, to, delay, whole.map(|whole| encoded(&whole.envelope)).unwrap_or_default());
+    fn drain_link(&mut self, at: usize, to: usize, bytes: usize) {
+        let node = &mut self.nodes[at];
+        let Some(end) = node.links.get_mut(&to).filter(|_| bytes > 0) else { return };
+        while end.socket.len() < bytes && end.outbox.next_piece(&mut end.socket) {}
+        let sent: Vec<u8> = end.socket.drain(..bytes.min(end.socket.len())).collect();
+        if let Some((writer, load)) = node.writer.as_mut().zip(end.outbox.changed_load()) {
+            writer.set_load(end.peer, load);
         }
+        self.deliver(at, to, sent);
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 use dynomite_log::message::Envelope;
+use dynomite_log::outbox::{Outbox, PIECE_BYTES};
 use dynomite_log::{NodeId, Version, Writer};
 use mio::{Registry, Token};
 use slab::Slab;
@@ -29,12 +30,14 @@ const REDIAL: Duration = Duration::from_millis(100);
 /// Of two nodes the one with the greater id waits so long before it dials, so that usually only one does.
 const SECOND_DIAL: Duration = Duration::from_millis(300);
 /// A link whose receiver has left more than the largest request unread is closed. The receiver fetches the entries later.
+/// Only a relay or a node of the oldest version gets so far, because writes otherwise wait for a congested link.
 const UNSENT_MAX: usize = 640 << 20;
 /// The tokens below this one belong to the waker and the datastore.
 pub const FIRST_TOKEN: usize = 2;
 
 struct Link {
     pipe: Pipe,
+    outbox: Outbox,
     /// The node that was dialled. `None`: the link was accepted.
     dialled: Option<NodeId>,
     /// The other end, once it has said that.
@@ -54,12 +57,26 @@ fn preamble(writer: &Writer) -> Vec<u8> {
     [PREAMBLE, &[VERSION], &writer.id().0.to_le_bytes()].concat()
 }
 
+impl Link {
+    fn flush(&mut self, writer: &mut Writer) -> io::Result<()> {
+        self.pipe.flush()?;
+        while self.pipe.unsent() == 0 && self.outbox.next_piece(&mut self.pipe.outbox) {
+            self.pipe.flush()?;
+        }
+        if let Some((peer, load)) = self.peer.zip(self.outbox.changed_load()) {
+            writer.set_load(peer, load);
+        }
+        Ok(())
+    }
+}
+
 impl Links {
     fn add(&mut self, stream: Stream, dialled: Option<NodeId>, first: Vec<u8>, registry: &Registry, now: Moment) {
         let token = Token(FIRST_TOKEN + self.links.vacant_key());
+        stream.limit_unsent(PIECE_BYTES);
         if let Ok(mut pipe) = Pipe::new(stream, registry, token, now) {
             (pipe.outbox, pipe.is_established) = (first, dialled.is_none());
-            self.links.insert(Link { pipe, dialled, peer: None, since: now });
+            self.links.insert(Link { pipe, outbox: Outbox::default(), dialled, peer: None, since: now });
         }
     }
 
@@ -120,7 +137,7 @@ impl Links {
         while let Some((envelope, len)) =
             Envelope::decode(&link.pipe.inbox[used..]).map_err(|_| io::ErrorKind::InvalidData)?
         {
-            writer.on_message(peer, envelope);
+            writer.on_message(peer, envelope).map_err(|_| io::ErrorKind::InvalidData)?;
             used += len;
         }
         link.pipe.consume(used);
@@ -188,13 +205,13 @@ impl Links {
         let mut failed = Vec::new();
         for (peer, envelope) in messages {
             let Some(index) = self.by_peer.get(&peer).copied() else { continue };
-            let pipe = &mut self.links[index].pipe;
-            match pipe.unsent() > UNSENT_MAX {
+            let Link { pipe, outbox, .. } = &mut self.links[index];
+            match pipe.unsent() + outbox.bytes() > UNSENT_MAX {
                 true => failed.push(index),
-                false => envelope.encode(&mut pipe.outbox),
+                false => outbox.push(&envelope, writer.version(), pipe.buffer()),
             }
         }
-        failed.extend(self.links.iter_mut().filter_map(|(index, link)| link.pipe.flush().err().map(|_| index)));
+        failed.extend(self.links.iter_mut().filter_map(|(index, link)| link.flush(writer).err().map(|_| index)));
         for index in &failed {
             // The last messages of the other end say what it has executed.
             self.on_event(*index, true, writer, now);

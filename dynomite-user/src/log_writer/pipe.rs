@@ -35,6 +35,11 @@ impl Pipe {
         self.outbox.len() - self.written
     }
 
+    /// Returns the bytes to send, and how many of them are written.
+    pub fn buffer(&mut self) -> (&mut Vec<u8>, usize) {
+        (&mut self.outbox, self.written)
+    }
+
     /// Continues to connect, and reads. Returns true if bytes have come, and an error for the end of the connection.
     pub fn read(&mut self, is_closed: bool, now: Moment) -> (bool, io::Result<()>) {
         let before = self.inbox.len();

@@ -173,6 +173,14 @@ impl Stream {
         Ok(())
     }
 
+    /// The socket takes no more while so many of its bytes have not left. Bytes that wait for their acknowledgement do not count.
+    pub fn limit_unsent(&self, bytes: usize) {
+        if let Some(stream) = self.tcp() {
+            // Without the limit a message only waits longer.
+            let _ = SockRef::from(stream).set_tcp_notsent_lowat(u32::try_from(bytes).unwrap_or(u32::MAX));
+        }
+    }
+
     /// Returns the error of the socket that no read or write has reported yet.
     pub fn take_error(&self) -> io::Result<Option<io::Error>> {
         match self {

@@ -21,7 +21,7 @@ fuzz_target!(|data: &[u8]| {
     while let Ok(Some((envelope, len))) = Envelope::decode(rest) {
         (rest, now) = (&rest[len..], now + 30_000_000);
         writer.set_time(Moment(now), now / 1000);
-        writer.on_message(NodeId(2), envelope);
+        let _ = writer.on_message(NodeId(2), envelope);
         writer.advance();
     }
 });

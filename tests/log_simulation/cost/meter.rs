@@ -33,8 +33,6 @@ const DUMPED: &str =
 const SCRIPTED: &str = "xadd ltrim zremrangebyrank zremrangebyscore zremrangebylex";
 const OWN_SCRIPT_BYTES: u64 = 4000;
 const RECORDER_BYTES: u64 = 20_000;
-/// A replica fetches the entries that a report has named so long ago, which belongs to `Cause::Resends`.
-const RESEND_PERIOD: u64 = 100;
 
 fn is_among(name: &str, names: &str) -> bool {
     names.split(' ').any(|one| one == name)
@@ -78,9 +76,6 @@ pub struct Meter {
     backlog: u64,
     /// The rebuilds that the present fault needs. They are charged with the size of the keys at its end.
     rebuilds: u64,
-    /// The lowest bandwidth of a node, and the bytes that a link of that speed would still have to send.
-    bandwidth: Option<u64>,
-    queued: u64,
     tokens: Vec<Vec<u32>>,
     boundaries: BTreeSet<u32>,
 }
@@ -163,7 +158,6 @@ impl Meter {
         };
         self.needed += shape.command(keys, true) * commands;
         self.charge(shape.payload(bytes, true), bytes);
-        self.queued += bytes * shape.racks;
         if request.command.runs_script() {
             let is_new = self.scripts.insert(request.argument(1).unwrap_or_default().to_vec());
             self.needed += Amount::work(0, RECORDER_BYTES) * (shape.nodes * u64::from(is_new));
@@ -240,13 +234,6 @@ impl Meter {
 
     fn pass_period(&mut self, bytes_max: usize) {
         self.needed += Amount(self.shape.second().0.map(|part| (part * PERIOD).div_ceil(1000)));
-        match self.bandwidth {
-            // Each resend lengthens the queue, so this fault has no bound.
-            Some(limit) if self.queued > limit * RESEND_PERIOD / 1000 => {
-                self.allow(Cause::Resends, Amount::sent(u64::MAX));
-            }
-            limit => self.queued = limit.map_or(0, |limit| self.queued.saturating_sub(limit * PERIOD / 1000)),
-        }
         if self.now >= self.disturbed_until {
             self.recent.drain(..self.recent.partition_point(|recent| recent.at + NEAR < self.now));
             if self.rebuilds > 0 {
@@ -294,7 +281,6 @@ impl World {
         if !self.cuts.is_empty() || self.nodes.iter().any(|node| node.has_fault(self.now)) {
             meter.on_fault();
         }
-        meter.bandwidth = self.nodes.iter().filter_map(|node| node.bandwidth).min();
         meter.pass_period(self.bytes_max);
     }
 }

@@ -32,8 +32,6 @@ const MEASURES: [&str; 4] = ["bytes between nodes", "datastore commands", "datas
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// Entries that are still on a limited link are fetched again, or sent by a new leader.
-    Resends,
     /// RENAME, COPY, a STORE command, or concurrent writes of single members copy a whole key.
     WholeKeyCopies,
     /// A datastore gets the text of a script with each call.
@@ -43,7 +41,7 @@ pub enum Cause {
     Unexplained,
 }
 
-const KNOWN: [Cause; 4] = [Cause::Resends, Cause::WholeKeyCopies, Cause::ScriptTexts, Cause::DoubleCopies];
+const KNOWN: [Cause; 3] = [Cause::WholeKeyCopies, Cause::ScriptTexts, Cause::DoubleCopies];
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Violation {

@@ -145,6 +145,8 @@ pub enum Failure {
     KeyRefused,
     /// The call may have been executed, and the log's file cannot be written.
     Unlogged,
+    /// The call was not executed, because earlier writes are still on their way to the replicas.
+    SlowLinks,
 }
 
 impl Failure {
@@ -157,6 +159,7 @@ impl Failure {
                 | Failure::DiskFailed
                 | Failure::NoDatabase
                 | Failure::KeyRefused
+                | Failure::SlowLinks
         )
     }
 
@@ -176,6 +179,9 @@ impl Failure {
                 "Dynomite: The replication log cannot be written, and the request may still take effect"
             }
             Failure::Unconfirmed => "Dynomite: Failed to achieve Quorum (the request is not confirmed)",
+            Failure::SlowLinks => {
+                "Dynomite: The links to the replicas are busy with earlier writes, so nothing is executed"
+            }
             Failure::PeerLost => "Peer: Peer Node refused connection",
             Failure::DatastoreLost => "Storage: Datastore refused connection",
             Failure::KeyRefused => "Dynomite: The leader's datastore refuses the value of a key; see that node's log",

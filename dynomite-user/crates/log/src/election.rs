@@ -284,13 +284,27 @@ impl Election {
         log_committed(entry, store, cx);
     }
 
-    pub fn on_append(&mut self, from: NodeId, append: Box<Append>, cx: &mut Context) {
-        if append.term < self.voted && Rule::Fence.holds() {
-            return;
+    /// Returns false if the sender leads an earlier term.
+    fn follow(&mut self, leader: NodeId, term: Term, view: &View) -> bool {
+        if term < self.voted && Rule::Fence.holds() {
+            return false;
         }
         self.step_down("another replica leads a later term");
-        self.enter_term(self.voted.max(append.term));
-        self.leader = Some((from, cx.now));
+        self.enter_term(self.voted.max(term));
+        self.leader = Some((leader, view.now));
+        true
+    }
+
+    pub fn on_heartbeat(&mut self, from: NodeId, term: Term, round: u64, cx: &mut Context) {
+        if self.follow(from, term, cx) {
+            cx.send(from, Message::HeartbeatReply { term, round, origin: self.origin });
+        }
+    }
+
+    pub fn on_append(&mut self, from: NodeId, append: Box<Append>, cx: &mut Context) {
+        if !self.follow(from, append.term, cx) {
+            return;
+        }
         if self.early.len() == EARLY_MAX {
             self.early.pop_front();
         }
@@ -309,9 +323,19 @@ impl Election {
             if accepted.term != append.term {
                 *accepted = Appended { term: append.term, ..Appended::default() };
             }
-            (accepted.round, accepted.number) = (accepted.round.max(append.round), accepted.number.max(matched));
-            (accepted.origin, *leader) = (self.origin, Some(from));
-            if accepted.number < append.previous.0 + append.entries.len() as u64 && !append.entries.is_empty() {
+            (accepted.number, accepted.origin, *leader) = (accepted.number.max(matched), self.origin, Some(from));
+            // A round without the decisions before it makes the leader send them again. Yet they may only wait here, for an entry
+            // that they have seen and that is on a slow link.
+            let is_complete = accepted.number >= append.previous.0 + append.entries.len() as u64;
+            let is_on_its_way = || {
+                let first = self.early.front().map_or(&append, |(_, first)| first);
+                let lacks_seen = |entry: &Arc<Entry>| !has_seen(store, entry, first.base.stream);
+                first.entries.iter().any(lacks_seen) && cx.peers.behind_backlog(cx.now).next().is_some()
+            };
+            if is_complete || !is_on_its_way() {
+                accepted.round = accepted.round.max(append.round);
+            }
+            if !is_complete && !append.entries.is_empty() {
                 self.early.push_back((from, append));
             }
         }
@@ -332,12 +356,9 @@ impl Election {
     /// Returns the number up to which this replica is known to have the leader's decisions.
     fn accept(&mut self, leader: NodeId, append: &Append, store: &mut Store, cx: &mut Context) -> u64 {
         let stream = append.base.stream;
-        let has_seen = |store: &Store, entry: &Entry| {
-            entry.seen.iter().all(|(origin, number)| origin == stream || store.logged().get(origin) >= number)
-        };
         if stream != self.base.stream {
             let logged = store.logged().get(stream);
-            let is_opening = |entry: &Arc<Entry>| entry.number == 1 && has_seen(store, entry);
+            let is_opening = |entry: &Arc<Entry>| entry.number == 1 && has_seen(store, entry, stream);
             if logged != append.committed || logged == 0 && !append.entries.first().is_some_and(is_opening) {
                 return 0;
             }
@@ -374,6 +395,11 @@ impl Election {
         }
         matched
     }
+}
+
+/// Returns true if the log has the entries of other streams that a decision has seen.
+fn has_seen(store: &Store, decision: &Entry, stream: Origin) -> bool {
+    decision.seen.iter().all(|(origin, number)| origin == stream || store.logged().get(origin) >= number)
 }
 
 /// A call that a decision names was executed, also if this replica does not follow that stream yet.

@@ -16,7 +16,7 @@
 //! | `history`, `identity`, `phase`, `key_counts`, `loss` | whose data count, and what a datastore is good for |
 //! | `election` | the leader of a datacenter, and its decisions |
 //! | `shard`, `members`, `view`, `context`, `writer` | the replicas of one shard, and all shards of a node |
-//! | `message`, `peers`, `record`, `version` | the wire and the disk |
+//! | `message`, `outbox`, `peers`, `record`, `version` | the wire and the disk |
 
 mod batch;
 mod cached_reads;
@@ -36,6 +36,7 @@ mod marker;
 mod members;
 mod merge;
 pub mod message;
+pub mod outbox;
 mod peers;
 mod phase;
 mod position;

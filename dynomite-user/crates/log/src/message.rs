@@ -139,6 +139,18 @@ pub(crate) enum Message {
     Sample(Box<Sample>),
     /// An operator has accepted the losses of all shards up to this time.
     Accepted(u64),
+    /// The next bytes of the link's backlog, which consists of encoded messages. See `outbox`.
+    Piece(Bytes),
+    /// The leader's round for a follower whose appends are late. It names no decision, so it may overtake them.
+    Heartbeat {
+        term: Term,
+        round: u64,
+    },
+    HeartbeatReply {
+        term: Term,
+        round: u64,
+        origin: Origin,
+    },
 }
 
 impl Message {
@@ -148,8 +160,16 @@ impl Message {
             Message::FullReport(..) | Message::VoteAfter { .. } => Version::HISTORIES,
             Message::Call { route: Route::HomeAfter(_), .. } => Version::HISTORIES,
             Message::WantSample { .. } | Message::Sample(_) | Message::Accepted(_) => Version::HISTORIES,
+            Message::Piece(_) | Message::Heartbeat { .. } | Message::HeartbeatReply { .. } => Version::HISTORIES,
             _ => Version::OLDEST,
         }
+    }
+
+    /// Returns true if the message overtakes a link's backlog. The tokens of a shard precede all its messages, so they do, too.
+    pub fn is_urgent(&self) -> bool {
+        use Message::{Appended, HandOver, Heartbeat, HeartbeatReply, RequestVote, Shard, Vote, VoteAfter};
+        matches!(self, RequestVote { .. } | Vote { .. } | VoteAfter { .. } | HandOver { .. })
+            || matches!(self, Heartbeat { .. } | HeartbeatReply { .. } | Appended(_) | Shard(_))
     }
 
     /// Returns the form in which this version sends a report.
@@ -414,6 +434,11 @@ pub(crate) fn split_framed(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 pub struct InvalidMessage;
 
 impl Envelope {
+    /// Returns a message that concerns only its link.
+    pub(crate) fn of_link(message: Message) -> Envelope {
+        Envelope { from: NodeId(0), to: NodeId(0), shard: 0, micros: 0, message, announcement: None }
+    }
+
     pub fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&[0; LENGTH_BYTES]);

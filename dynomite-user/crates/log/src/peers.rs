@@ -9,6 +9,7 @@ use std::time::Duration;
 use dynomite_base::Moment;
 
 use crate::message::{Fitness, ReplicaReport, Report};
+use crate::outbox::Load;
 use crate::position::NodeId;
 
 pub const REPORT_PERIOD: Duration = Duration::from_millis(100);
@@ -20,6 +21,9 @@ struct Peer {
     linked_at: Option<Moment>,
     /// Its last report says that nothing of this node arrives on the link.
     is_deaf: bool,
+    /// This node's backlog on the link, and when a piece of the other node's has last come.
+    load: Load,
+    piece_at: Option<Moment>,
     heard_directly: Option<Moment>,
     heard: Option<Moment>,
     report: Report,
@@ -38,7 +42,7 @@ fn is_recent(at: Option<Moment>, now: Moment) -> bool {
 impl Peers {
     pub fn link(&mut self, id: NodeId, now: Moment) {
         let peer = self.peers.entry(id).or_default();
-        (peer.linked_at, peer.is_deaf) = (Some(now), false);
+        (peer.linked_at, peer.is_deaf, peer.load, peer.piece_at) = (Some(now), false, Load::Free, None);
     }
 
     /// The last link to the node is lost. Its last report stays, because the log is kept for it.
@@ -67,6 +71,33 @@ impl Peers {
         if let Some(peer) = self.peers.get_mut(&id).filter(|peer| peer.heard_directly.is_some()) {
             (peer.heard, peer.heard_directly) = (Some(now), Some(now));
         }
+    }
+
+    pub fn hear_piece(&mut self, id: NodeId, now: Moment) {
+        self.peers.entry(id).or_default().piece_at = Some(now);
+    }
+
+    pub fn set_load(&mut self, id: NodeId, load: Load) {
+        self.peers.entry(id).or_default().load = load;
+    }
+
+    /// Returns the load of the link on which a message for this node leaves. A link that is dead holds up nothing.
+    pub fn load(&self, to: NodeId, now: Moment) -> Load {
+        self.next_hop(to, now).map_or(Load::Free, |hop| self.peers[&hop].load)
+    }
+
+    /// Returns true if a question for this node, or its answer, may wait in a backlog.
+    pub fn is_delayed(&self, to: NodeId, now: Moment) -> bool {
+        let hop = self.next_hop(to, now).map(|hop| &self.peers[&hop]);
+        hop.is_some_and(|hop| hop.load != Load::Free || is_recent(hop.piece_at, now))
+    }
+
+    /// Returns the last reports of the replicas that have a backlog for this node. Entries behind those reports may be in it.
+    pub fn behind_backlog(&self, now: Moment) -> impl Iterator<Item = &ReplicaReport> {
+        self.peers
+            .values()
+            .filter(move |peer| is_recent(peer.piece_at, now))
+            .filter_map(|peer| peer.report.replica.as_ref())
     }
 
     pub fn has_newer_report(&self, id: NodeId, report: &Report) -> bool {

@@ -198,6 +198,10 @@ impl Replica {
             Message::Append(append) if append.base.stream == self.stream.origin() => {}
             Message::Append(append) => self.election.on_append(from, append, cx),
             Message::Appended(appended) => self.election.on_appended(from, appended),
+            Message::Heartbeat { term, round } => self.election.on_heartbeat(from, term, round, cx),
+            Message::HeartbeatReply { term, round, origin } => {
+                self.election.on_heartbeat_reply(Voter(from, origin), term, round)
+            }
             Message::Suspects { keys } => self.on_suspects(&keys, cx),
             Message::HandOver { term } => self.election.on_hand_over(term, &mut self.store, cx),
             _ => {}

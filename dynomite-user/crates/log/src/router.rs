@@ -26,8 +26,10 @@ use crate::context::{Context, Event};
 use crate::effect::name_in;
 use crate::entry::Term;
 use crate::message::{Message, Route, WaitStep};
+use crate::outbox::Load;
 use crate::position::{NodeId, Vector};
 use crate::replica::{Job, Replica};
+use crate::version::Version;
 use acknowledged::Acknowledged;
 use choice::{Choice, choose};
 pub use waits::ends_a_wait;
@@ -243,6 +245,11 @@ impl Router {
         }
         let choice = match choice {
             Choice::Home(to) if self.acknowledged.may_be_overtaken(&after, to, cx) => Choice::Wait(Failure::NoReplica),
+            Choice::Final(to, _) | Choice::Home(to)
+                if task.call.has_writes && cx.peers.load(to, cx.now) == Load::Congested =>
+            {
+                Choice::Wait(Failure::SlowLinks)
+            }
             choice => choice,
         };
         let (to, route, term) = match choice {
@@ -293,6 +300,7 @@ impl Router {
         }
         // The client learns the cause that its operator can remove.
         let outcome = outcome.map_err(|failure| match failure {
+            Failure::SlowLinks if cx.version < Version::HISTORIES => Failure::NoReplica,
             _ if self.failure != Some(Failure::DiskFailed) => failure,
             Failure::NoReplica | Failure::NoLeader => Failure::DiskFailed,
             Failure::Unconfirmed | Failure::PeerLost | Failure::DatastoreLost => Failure::Unlogged,
@@ -356,7 +364,9 @@ impl Router {
             let goes_on = match &outcome {
                 Ok(replies) => is_empty(replies) && (!is_from_home || blocking.end.is_some() || blocking.is_recalled),
                 // An attempt that may have taken an element ends with an error.
-                Err(failure) => matches!(failure, Failure::NoReplica | Failure::NoLeader | Failure::LogFull),
+                Err(failure) => {
+                    matches!(failure, Failure::NoReplica | Failure::NoLeader | Failure::LogFull | Failure::SlowLinks)
+                }
             };
             blocking.has_waited |= outcome.is_ok();
             match blocking.end(cx.now) {

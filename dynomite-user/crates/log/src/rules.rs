@@ -75,6 +75,8 @@ pub enum Rule {
     Archive,
     /// A key that is written again after a restart of its datastore lives until its extension.
     Replay,
+    /// Heartbeats overtake the decisions on a slow link.
+    Heartbeat,
 }
 
 #[cfg(feature = "testing")]

@@ -11,6 +11,7 @@ use crate::clocks::Clocks;
 use crate::effect::FUNCTIONS;
 use crate::members::{Member, Members, Ring};
 use crate::message::{Content, ReplicaReport};
+use crate::outbox::Load;
 use crate::peers::Peers;
 use crate::position::NodeId;
 use crate::settings::Settings;
@@ -105,6 +106,11 @@ impl View {
         let runs = |id| self.peers.is_linked(id) || self.peers.is_reachable(id, self.now);
         let is_whole = |id| self.peers.last_report(id).is_some_and(|report| report.content == Content::Whole);
         self.others().any(|member| runs(member.id) && is_whole(member.id))
+    }
+
+    /// Returns true if the link to another replica has so long a backlog that new writes wait.
+    pub fn is_congested(&self) -> bool {
+        self.others().any(|member| self.peers.load(member.id, self.now) == Load::Congested)
     }
 
     /// Returns this node's position among the replicas, by which they take turns.

@@ -6,7 +6,6 @@
 //! | `calls`, `scatter` | passes each call to its shards, and joins their answers |
 //! | `links`, `datastore` | passes messages and replies to their shards |
 //! | `versions` | announces the version of the log's forms, and follows that of the cluster |
-//! | `lifecycle` | stops, moves, and gives up the log |
 //! | `lifecycle`, `ending` | stops, moves, and gives up the log |
 //!
 //! The caller begins each wake-up with `set_time`, passes the events, calls `advance`, and performs the output.
@@ -44,7 +43,7 @@ use crate::replica::Replica;
 use crate::settings::Settings;
 use crate::shard::Shard;
 use crate::status::Status;
-use crate::version::Negotiation;
+use crate::version::{Negotiation, Version};
 use crate::view::View;
 pub use ending::{EndTimer, EndsLog};
 
@@ -101,6 +100,11 @@ impl Writer {
 
     pub fn id(&self) -> NodeId {
         self.cx.id
+    }
+
+    /// Returns the version that the cluster uses.
+    pub fn version(&self) -> Version {
+        self.cx.version
     }
 
     pub fn set_time(&mut self, now: Moment, wall_micros: u64) {

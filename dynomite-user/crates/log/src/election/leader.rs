@@ -8,16 +8,19 @@ use dynomite_base::Moment;
 
 use super::{Election, LEASE, Role};
 use crate::context::Context;
-use crate::entry::{Decision, Entry, Voter};
+use crate::entry::{Decision, Entry, Term, Voter};
 use crate::message::{Append, Appended, Content, Fitness, Message};
 use crate::peers::REPORT_PERIOD;
 use crate::position::{NodeId, Origin, Vector};
 use crate::rules::{Rule, invariant};
 use crate::store::Store;
+use crate::version::Version;
 use crate::view::View;
 
 /// A leader that could serve again gives its successor this long to win.
 const HAND_OVER_TIME: Duration = Duration::from_millis(300);
+/// The leader decides no further write while so many bytes of decisions are not committed.
+const OPEN_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Clone)]
 pub(super) struct Leadership {
@@ -38,7 +41,9 @@ pub(super) struct Leadership {
 #[derive(Clone, Default)]
 struct Follower {
     origin: Origin,
+    /// The last round that it has acknowledged in an append, and the last one in a `Heartbeat`.
     round: u64,
+    heartbeat: u64,
     number: u64,
     clean: u64,
     /// The last decision, commit and round that were sent.
@@ -68,6 +73,15 @@ impl Follower {
 }
 
 impl Leadership {
+    /// A follower has answered as this incarnation.
+    fn follower_as(&mut self, id: NodeId, origin: Origin) -> &mut Follower {
+        let follower = self.followers.entry(id).or_default();
+        if follower.origin != origin {
+            *follower = Follower { origin, round: 0, heartbeat: 0, number: 0, clean: 0, ..*follower };
+        }
+        follower
+    }
+
     /// Returns the follower that is this voter, under the id with which it has confirmed last.
     fn follower_for(&self, voter: Voter) -> Option<(NodeId, &Follower)> {
         let same = self.followers.iter().filter(|(id, follower)| voter.is(Voter(**id, follower.origin)));
@@ -168,19 +182,27 @@ impl Election {
 
     pub fn on_appended(&mut self, from: NodeId, Appended { term, round, number, origin, clean }: Appended) {
         let (Role::Leader(own), true) = (&mut self.role, term == self.voted) else { return };
-        let (round, follower) = (round.min(own.round), own.followers.entry(from).or_default());
-        if follower.origin != origin {
-            (follower.origin, follower.round, follower.number, follower.clean) = (origin, 0, 0, 0);
-        }
+        let (round, follower) = (round.min(own.round), own.follower_as(from, origin));
         (follower.round, follower.number) = (follower.round.max(round), follower.number.max(number));
         follower.clean = follower.clean.max(clean);
+    }
+
+    pub fn on_heartbeat_reply(&mut self, Voter(from, origin): Voter, term: Term, round: u64) {
+        let (Role::Leader(own), true) = (&mut self.role, term == self.voted) else { return };
+        let (round, follower) = (round.min(own.round), own.follower_as(from, origin));
+        follower.heartbeat = follower.heartbeat.max(round);
+    }
+
+    /// Returns how many more bytes of writes the leader may decide. So clients write no faster than the links carry.
+    pub fn room(&self) -> usize {
+        OPEN_BYTES_MAX.saturating_sub(self.proposed.iter().map(|entry| entry.bytes()).sum())
     }
 
     /// Returns the greatest round and decision that a majority of the voters has.
     fn of_majority(&self, own: &Leadership, store: &Store, view: &View) -> (u64, u64) {
         let reached = |voter: &Voter| match own.follower_for(*voter) {
             _ if self.stands_for(*voter, view) => (own.round, self.position(store).1),
-            Some((_, follower)) => (follower.round, follower.number),
+            Some((_, follower)) => (follower.round.max(follower.heartbeat), follower.number),
             None => (0, 0),
         };
         let (mut rounds, mut numbers): (Vec<u64>, Vec<u64>) = self.voters().iter().map(reached).unzip();
@@ -240,6 +262,14 @@ impl Election {
         let Role::Leader(own) = &mut self.role else { return };
         for (id, commits_itself) in group {
             let follower = own.followers.entry(id).or_default();
+            // The appends since the last heartbeat may wait in a backlog, in either direction.
+            if is_heartbeat
+                && follower.round < follower.sent.2
+                && cx.version >= Version::HISTORIES
+                && Rule::Heartbeat.holds()
+            {
+                cx.send_if_heard(id, Message::Heartbeat { term: self.voted, round: own.round });
+            }
             let previous = follower.begin_append(own.round, is_heartbeat);
             if (previous, follower.sent.2) == (last, own.round) && (commits_itself || follower.sent.1 == committed) {
                 continue;

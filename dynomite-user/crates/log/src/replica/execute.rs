@@ -134,7 +134,9 @@ impl Replica {
     /// A batch makes at most one entry, so it takes either decisions or plain calls.
     pub(super) fn plan_jobs(&mut self, flight: &mut Flight, jobs: &mut VecDeque<Job>, cx: &mut Context) {
         let (may_decide, is_full) = (!jobs.is_empty() && self.may_decide(flight), self.is_full(cx));
-        let first = flight.batch.count();
+        let is_congested = !jobs.is_empty() && cx.is_congested();
+        let (first, decides_until) =
+            (flight.batch.count(), flight.batch.bytes() + if may_decide { self.election.room() } else { 0 });
         for _ in 0..jobs.len() {
             let Some(job) = jobs.pop_front() else { break };
             if job.term.is_some() && job.term != self.election.led_term() {
@@ -145,12 +147,13 @@ impl Replica {
                 cx.events.push(Event::Done(job.task, Err(failure), Vector::default()));
                 continue;
             }
+            let has_room = !is_full && !is_congested && (job.term.is_none() || flight.batch.bytes() < decides_until);
             let is_ready = (flight.jobs.is_empty() || job.term == flight.term)
                 && flight.batch.count() - first < COMMANDS_MAX
                 && (flight.batch.bytes() < BYTES_MAX || flight.jobs.is_empty())
                 && !self.libraries.is_unchecked()
                 && job.search == Search::Done
-                && !(is_full && job.call.has_writes)
+                && (has_room || !job.call.has_writes)
                 && (flight.applied.includes(&job.after) || !Rule::After.holds())
                 && (job.term.is_none() || may_decide && !self.waits_for_keys(&job, cx))
                 && (!job.call.has_scripts || flight.scripts.is_none_or(|database| database == job.call.database()))

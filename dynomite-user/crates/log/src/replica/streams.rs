@@ -189,6 +189,9 @@ impl Replica {
 
     pub(super) fn fetch_missing(&mut self, cx: &mut Context) {
         self.follow_catch_up(cx);
+        if let Some((_, at)) = self.streams.fetch.as_mut().filter(|(source, _)| cx.peers.is_delayed(*source, cx.now)) {
+            *at = cx.now;
+        }
         let is_pending = |(source, at): &(NodeId, Moment)| {
             cx.now.since(*at) < FETCH_TIMEOUT && cx.peers.is_reachable(*source, cx.now)
         };
@@ -198,7 +201,15 @@ impl Replica {
         }
         let (logged, ahead) = (self.store.logged(), std::mem::take(&mut self.streams.ahead));
         let can_supply = |report: &ReplicaReport| logged.includes(&report.floor) && !logged.includes(&report.logged);
-        let source = cx.reachable().find(|(member, report)| ahead.contains(&member.id) && can_supply(report));
+        // A report keeps its place in a backlog. So an entry is lost only if the report of each slow sender has it, too.
+        let has_lost_entries = |report: &ReplicaReport| {
+            let mut due = report.logged.clone();
+            cx.peers.behind_backlog(cx.now).for_each(|slow| due.meet(&slow.logged));
+            !logged.includes(&due)
+        };
+        let source = cx
+            .reachable()
+            .find(|(member, report)| ahead.contains(&member.id) && can_supply(report) && has_lost_entries(report));
         let source = source.map(|(member, _)| member.id);
         // A report may be older than this log's floor. The next one then shows whether its sender is a rival.
         let is_ahead =

@@ -91,6 +91,9 @@ impl Router {
     pub(super) fn send_again(&mut self, number: u64, to: NodeId, cx: &mut Context) {
         let Some(Task { last_sent: Some((message, hop, at)), call, .. }) = self.tasks.get_mut(&number) else { return };
         let next = cx.peers.next_hop(to, cx.now);
+        if cx.peers.is_delayed(to, cx.now) {
+            *at = cx.now;
+        }
         if next.is_some() && (next != *hop || call.frames.len() < SHORT_BYTES && cx.now.since(*at) >= REPEAT_AFTER) {
             if let Message::Call { receipt: Some(receipt), .. } = message {
                 receipt.is_repetition = true;

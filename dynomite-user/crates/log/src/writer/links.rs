@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use dynomite_ring::TokenSet;
 
 use super::Writer;
-use crate::message::{Ending, Envelope, Message};
+use crate::message::{Ending, Envelope, InvalidMessage, Message};
+use crate::outbox::Load;
 use crate::position::NodeId;
 use crate::version::Version;
 
@@ -19,6 +20,8 @@ struct Link {
     told: Ending,
     /// The last `Message::Accepted` that it has got.
     accepted_micros: u64,
+    /// The pieces of a message that has not arrived completely.
+    pieces: Vec<u8>,
 }
 
 #[derive(Default)]
@@ -96,8 +99,30 @@ impl Writer {
         self.shards.values_mut().for_each(|shard| shard.cx.view.peers.hear_bytes(from, shard.cx.view.now));
     }
 
-    /// Handles a message that has come on the link to `through`.
-    pub fn on_message(&mut self, through: NodeId, envelope: Envelope) {
+    /// The caller's `Outbox` for this node has another load.
+    pub fn set_load(&mut self, id: NodeId, load: Load) {
+        self.each(|shard| shard.cx.view.peers.set_load(id, load));
+    }
+
+    /// Handles a message that has come on the link to `through`. After an error the caller must close that link.
+    pub fn on_message(&mut self, through: NodeId, envelope: Envelope) -> Result<(), InvalidMessage> {
+        let (Message::Piece(piece), Some(link)) = (&envelope.message, self.links.links.get_mut(&through)) else {
+            self.on_whole_message(through, envelope);
+            return Ok(());
+        };
+        let (mut bytes, mut used) = (std::mem::take(&mut link.pieces), 0);
+        bytes.extend_from_slice(piece);
+        self.shards.values_mut().for_each(|shard| shard.cx.view.peers.hear_piece(through, shard.cx.view.now));
+        while let Some((envelope, len)) = Envelope::decode(&bytes[used..])? {
+            self.on_whole_message(through, envelope);
+            used += len;
+        }
+        let rest = if used == 0 { bytes } else { bytes[used..].to_vec() };
+        self.links.links.entry(through).or_default().pieces = rest;
+        Ok(())
+    }
+
+    fn on_whole_message(&mut self, through: NodeId, envelope: Envelope) {
         if let Some(announcement) = envelope.announcement {
             self.versions.on_announcement(through, announcement);
             return self.follow_version();
@@ -105,6 +130,7 @@ impl Writer {
         match envelope.message {
             Message::Shard(ranges) => self.links.learn(TokenSet::new(ranges)),
             Message::Ending(ending) => self.links.links.entry(through).or_default().ending = ending,
+            Message::Piece(_) => {}
             _ if !self.versions.understands(through) => {}
             Message::Accepted(micros) => self.on_accepted(micros),
             _ if envelope.to == self.cx.id => {

@@ -1,0 +1,109 @@
+//! Large values and bursts on links of 10 Mbit/s cause no election, and their bytes are sent once.
+
+use dynomite_log::rules::Rule;
+use dynomite_tests::resp::request;
+
+use crate::histories::{status, values, with_and_without};
+use crate::shards::{ask, replies};
+use crate::world::World;
+
+const BYTES_A_MILLISECOND: usize = 1250;
+
+fn narrow(racks: &[usize], level: &str) -> World {
+    let mut world = World::new(fastrand::Rng::with_seed(1), racks);
+    (world.bytes_max, world.jitter) = (256 << 20, 1);
+    for at in 0..world.nodes.len() {
+        world.nodes[at].bandwidth = Some(1000 * BYTES_A_MILLISECOND as u64);
+        world.kill(at, true);
+        world.start(at);
+    }
+    world.run(4000);
+    (0..world.nodes.len()).for_each(|at| _ = ask(&mut world, at, at, &format!("DYNO_CONFIG:CONN_CONSISTENCY {level}")));
+    world
+}
+
+/// Returns the bytes that all nodes have sent, and the elections that they have won.
+fn totals(world: &World) -> (usize, u64) {
+    let won = (0..world.nodes.len()).map(|at| status(world, at).counts.terms_won);
+    (world.nodes.iter().map(|node| node.sent.1 as usize).sum(), won.sum())
+}
+
+/// Runs until all replicas have every entry. Returns the bytes beyond those of an idle cluster, and the elections, since `before`.
+fn settle(world: &mut World, before: (u64, (usize, u64))) -> (usize, u64) {
+    world.run(1000);
+    while (world.has_unsent() || !world.is_settled(true)) && world.now < 400_000 {
+        world.run(500);
+    }
+    world.run(500);
+    let (elapsed, (bytes, won)) = ((world.now - before.0) as usize, totals(world));
+    world.run(1000);
+    let idle = (totals(world).0 - bytes) * elapsed / 1000;
+    ((bytes - before.1.0).saturating_sub(idle), won - before.1.1)
+}
+
+/// Writes one value through the leader. Returns the bytes in percent of what the other replicas need, and the elections.
+fn cost_of_value(racks: &[usize], level: &str, bytes: usize) -> (usize, u64) {
+    let mut world = narrow(racks, level);
+    let (leader, before) = (world.leader().unwrap(), (world.now, totals(&world)));
+    world.send(leader, leader, &request(["SET", "k", &"x".repeat(bytes)]));
+    let (sent, elections) = settle(&mut world, before);
+    assert!(values(&mut world, "k").iter().all(|value| value.len() == bytes) || elections > 0);
+    (100 * sent / (bytes * (world.nodes.len() - 1)), elections)
+}
+
+#[test]
+fn a_large_value_is_sent_once_and_causes_no_election() {
+    for (racks, level, megabytes) in [
+        (&[3][..], "dc_quorum", 50),
+        (&[5], "dc_quorum", 3),
+        (&[2, 2], "dc_quorum", 3),
+        (&[3], "dc_one", 8),
+        (&[3, 1], "dc_one", 3),
+    ] {
+        let (percent, elections) = cost_of_value(racks, level, megabytes * 1_000_000);
+        assert!(percent <= 105 && elections == 0, "{racks:?} at {level}: {percent} %, {elections} elections");
+    }
+    let [right, wrong] = with_and_without(Rule::Heartbeat, || cost_of_value(&[3], "dc_quorum", 1_500_000).1);
+    assert!(right == 0 && wrong > 0);
+}
+
+#[test]
+fn decisions_that_wait_for_a_large_entry_of_another_node_are_sent_once() {
+    let mut world = narrow(&[5], "dc_quorum");
+    let leader = world.leader().unwrap();
+    let (other, before) = ((leader + 1) % 5, (world.now, totals(&world)));
+    // One follower gets the entry much later than the leader does.
+    world.nodes[other].bandwidth = Some(4_000_000);
+    world.send(other, 9, &request(["SET", "first", &"x".repeat(3_000_000)]));
+    for _ in 0..20 {
+        world.send(leader, leader, &request(["SET", "second", &"x".repeat(50_000)]));
+        world.run(300);
+    }
+    let (sent, elections) = settle(&mut world, before);
+    assert!(sent <= 4 * 4_200_000 && elections == 0, "{sent} bytes, {elections} elections");
+}
+
+#[test]
+fn a_burst_waits_for_the_links_and_what_has_waited_too_long_is_not_executed() {
+    let mut world = narrow(&[3], "dc_quorum");
+    let (leader, clients) = (world.leader().unwrap(), 10..310);
+    for client in clients.clone() {
+        world.send(leader, client, &request(["DYNO_CONFIG:CONN_CONSISTENCY", "dc_quorum"]));
+    }
+    world.run(100);
+    let before = (world.now, totals(&world));
+    for client in clients.clone() {
+        world.send(leader, client, &request(["SET", &format!("k{client}"), &"x".repeat(100_000)]));
+        world.run(2);
+    }
+    let (sent, elections) = settle(&mut world, before);
+    let mut executed = 0;
+    for client in clients {
+        let is_refused = replies(&mut world, client).contains("busy with earlier writes");
+        let has_key = values(&mut world, &format!("k{client}")).iter().all(|value| !value.is_empty());
+        assert_eq!(has_key, !is_refused, "client {client}");
+        executed += usize::from(has_key);
+    }
+    assert!((20..100).contains(&executed), "{executed} writes");
+    assert!(sent <= executed * 2 * 105_000 && elections == 0, "{sent} bytes, {elections} elections");
+}
