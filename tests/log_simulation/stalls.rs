@@ -45,3 +45,21 @@ fn a_link_that_is_dead_in_one_direction_holds_up_a_write_for_under_a_second() {
         assert_eq!(early + &replies(&mut world, 0), "+OK\r\n", "{cut:?}");
     }
 }
+
+#[test]
+fn datastores_that_all_refuse_writes_serve_the_newest_values() {
+    for first in 0..3 {
+        let mut world = cluster(&[3], false);
+        world.nodes[first].datastore.is_refusing = true;
+        assert_eq!(ask(&mut world, first, 9, "SET k new"), "+OK\r\n");
+        world.nodes.iter_mut().for_each(|node| node.datastore.is_refusing = true);
+        for (at, level) in (0..3).flat_map(|at| [(at, "dc_one"), (at, "dc_quorum")]) {
+            let mut all = ask(&mut world, at, at, &format!("DYNO_CONFIG:CONN_CONSISTENCY {level};SET k newer;GET k"));
+            world.run(1000);
+            all += &replies(&mut world, at);
+            assert!(all.starts_with("+OK\r\n-MISCONF") && all.ends_with("\r\n$3\r\nnew\r\n"), "{at} {level}: {all}");
+        }
+        world.nodes.iter_mut().for_each(|node| node.datastore.is_refusing = false);
+        assert_eq!((keys(&mut world).len(), values(&mut world, "k").concat()), (1, "new".repeat(3)));
+    }
+}

@@ -39,7 +39,11 @@ pub fn ping(_: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
 /// For load balancers: a node that is not ready still answers, but others answer better.
 pub fn ready(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     let reasons = admin.not_ready();
-    if reasons.is_empty() { text(OK) } else { Err(AccessDenial::NotReady(reasons.join(", "))) }
+    match admin.control.replication.mode.limitation() {
+        _ if !reasons.is_empty() => Err(AccessDenial::NotReady(reasons.join(", "))),
+        Some(limitation) => text(format!("{OK}{limitation}\r\n")),
+        None => text(OK),
+    }
 }
 
 pub fn consistency(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {

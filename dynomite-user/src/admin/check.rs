@@ -200,6 +200,8 @@ fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
         let address = &member.address();
         if log.state == dynomite_log::Status::DISK_FAILED {
             found.problem(address, &log.state, "make room in hints_directory, or repair its disk");
+        } else if log.state.starts_with(dynomite_log::Status::READ_ONLY) {
+            found.problem(address, &log.state, "read that datastore's log, and remove the cause of this error");
         } else if !log.diverged_from.is_empty() {
             let side = match log.state == dynomite_log::Status::DIVERGED {
                 true => "this node serves no client, so it also lacks every write since then",

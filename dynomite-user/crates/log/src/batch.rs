@@ -338,7 +338,8 @@ impl Batch {
         Progress::Again
     }
 
-    fn refuse(&mut self, command: usize, error: &[u8]) {
+    /// The request of this command is not sent, and has this reply.
+    pub fn refuse(&mut self, command: usize, error: &[u8]) {
         let request = self.requests.iter().find(|request| request.contains(&command));
         for at in request.cloned().unwrap_or(command..command + 1) {
             self.refusals.entry(at).or_insert_with(|| error.to_vec());

@@ -174,6 +174,9 @@ impl Message {
 
     /// Returns the form in which this version sends a report.
     pub fn report(mut report: Report, version: Version) -> Message {
+        if report.fitness == Fitness::ReadOnly && version < Version::HISTORIES {
+            report.fitness = Fitness::Unable;
+        }
         match report
             .replica
             .as_mut()
@@ -234,14 +237,16 @@ pub(crate) enum Ending {
     Level,
 }
 
-/// How well a node can execute calls.
+/// How well a node can execute calls. The number orders the values, and messages hold the position in this list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Fitness {
     #[default]
-    Unable,
+    Unable = 0,
     /// It executes calls if no other replica is fit. It may lack recent writes.
-    Behind,
-    Fit,
+    Behind = 2,
+    Fit = 3,
+    /// Its datastore refuses writes, and no other replica of the datacenter can serve better.
+    ReadOnly = 1,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -69,6 +69,8 @@ pub struct PeerLag {
 pub struct Status {
     /// Why this node's datastore must not be read. `None`: it may.
     pub obstacle: Option<String>,
+    /// Why this node serves only reads. No other replica of the datacenter takes writes either.
+    pub write_refusal: Option<String>,
     /// The shards that this node owns, and those that it still has although it no longer owns them.
     pub shards: usize,
     pub shards_held: usize,
@@ -106,8 +108,10 @@ pub struct Status {
 }
 
 impl Status {
-    /// The `obstacle` of a node whose disk is full or broken.
     pub const DIVERGED: &str = crate::phase::DIVERGED;
+    /// The words with which operators see `write_refusal`.
+    pub const READ_ONLY: &str = "ready only for reads, because";
+    /// The `obstacle` of a node whose disk is full or broken.
     pub const DISK_FAILED: &str = "the log's file cannot be written";
 
     /// Adds the state of a shard that this node owns.
@@ -115,6 +119,7 @@ impl Status {
         self.leader = if self.shards == 0 { shard.leader } else { shard.leader.and(self.leader) };
         self.shards += 1;
         self.obstacle = self.obstacle.take().or(shard.obstacle);
+        self.write_refusal = self.write_refusal.take().or(shard.write_refusal);
         self.term = self.term.max(shard.term);
         for (all, ids) in [(&mut self.awaited, shard.awaited), (&mut self.diverged_from, shard.diverged_from)] {
             all.extend(ids.into_iter().filter(|id| !all.contains(id)).collect::<Vec<_>>());

@@ -54,6 +54,7 @@ struct Choice {
     /// The first reason against the log. While the node is plain, it is the present one.
     objection: Option<String>,
     trouble: Option<String>,
+    limitation: Option<String>,
     /// While the node is plain: the fingerprint of the ring with which it is ready for the log.
     offer: Option<u64>,
     /// While the node enters the log: its generation, once all members are prepared.
@@ -155,6 +156,15 @@ impl Mode {
     /// Returns why the node is unready while the rest of its cluster has the log.
     pub fn trouble(&self) -> Option<String> {
         lock(&self.choice).trouble.clone()
+    }
+
+    /// Returns what a ready node cannot serve, because no other replica can.
+    pub fn limitation(&self) -> Option<String> {
+        lock(&self.choice).limitation.clone().filter(|_| self.has_log())
+    }
+
+    pub fn set_limitation(&self, text: Option<String>) {
+        lock(&self.choice).limitation = text;
     }
 
     /// Returns true if the node had trouble before.

@@ -60,7 +60,7 @@ impl Sections for ShownLog {
                     (Some(why), Some((id, _))) => {
                         format!("{why}; {} runs and has no link: check peer_tls and peer_allow", name(id))
                     }
-                    (why, _) => why.unwrap_or_else(|| "ready".to_owned()),
+                    (why, _) => why.or(mode.limitation()).unwrap_or_else(|| "ready".to_owned()),
                 }
             }
         };

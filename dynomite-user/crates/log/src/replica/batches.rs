@@ -20,6 +20,7 @@ use crate::phase::{Stage, Stop};
 use crate::position::{NodeId, Origin};
 use crate::record::Record;
 use crate::rules::invariant;
+use crate::view::View;
 
 /// After this time without a reply the replica is unable, and a leader hands over. A call that is repeated after that may take
 /// until its deadline.
@@ -34,21 +35,14 @@ impl Replica {
     /// known only with the replies, and nothing may be merged before that.
     pub fn send_batch(&mut self, jobs: &mut VecDeque<Job>, cx: &mut Context) {
         if !self.session.may_send(cx.now) {
-            return;
+            return self.send_reads(jobs, cx);
         }
         invariant!(
             !self.phase.is_whole() || self.applied.includes(self.store.floor()),
             "a complete datastore has every entry that its log has dropped"
         );
         self.applied.join(self.store.floor());
-        let mut flight = Flight {
-            batch: Batch::new(cx.settings.databases),
-            applied: self.applied.clone(),
-            sent_at: cx.now,
-            overdue_at: cx.now + SILENCE,
-            listed: self.listing.take(),
-            ..Flight::default()
-        };
+        let mut flight = self.begin_flight(cx);
         match self.phase.stop() {
             Stop::Running => {}
             Stop::Sealing if self.phase.is_whole() && self.store.next(&self.applied).is_some() => {}
@@ -95,6 +89,32 @@ impl Replica {
         self.send_flight(flight, cx);
     }
 
+    fn begin_flight(&mut self, view: &View) -> Flight {
+        Flight {
+            batch: Batch::new(view.settings.databases),
+            applied: self.applied.clone(),
+            sent_at: view.now,
+            overdue_at: view.now + SILENCE,
+            listed: self.listing.take(),
+            ..Flight::default()
+        }
+    }
+
+    /// Between two attempts to write, a datastore that refuses writes serves the reads.
+    fn send_reads(&mut self, jobs: &mut VecDeque<Job>, cx: &mut Context) {
+        if !self.session.is_idle() || !self.is_read_only(cx) || self.phase.stop() != Stop::Running {
+            return;
+        }
+        let mut flight = Flight { write_error: self.session.write_error(cx.now).cloned(), ..self.begin_flight(cx) };
+        self.plan_inquiry(&mut flight, cx);
+        self.plan_readings(&mut flight, cx);
+        self.plan_search(&mut flight, jobs, cx);
+        self.plan_jobs(&mut flight, jobs, cx);
+        if flight.batch.count() > 0 || !flight.jobs.is_empty() {
+            self.send_flight(flight, cx);
+        }
+    }
+
     fn send_flight(&mut self, mut flight: Flight, cx: &mut Context) {
         self.plan_marker(&mut flight, cx);
         flight.batch.send(&mut cx.out.to_datastore);
@@ -120,7 +140,7 @@ impl Replica {
             Progress::Broken => cx.out.closes_datastore = true,
             Progress::Refused(error) => {
                 self.session.finish().return_jobs(Event::Returned, cx);
-                self.session.refuse(format!("the datastore refuses the log's writes: {error}"), cx.now);
+                self.session.refuse_batch(&error, cx.now);
                 self.window.clear();
                 self.libraries.invalidate();
                 cx.recorder.loaded.clear();
@@ -132,7 +152,9 @@ impl Replica {
                     return inbox.len();
                 };
                 let flight = self.session.finish();
-                self.session.end_refusal();
+                if flight.write_error.is_none() {
+                    self.session.end_refusal();
+                }
                 self.speculation.on_answer();
                 self.complete(*flight, &replies, Value::of(found).text(), cx);
             }

@@ -127,6 +127,7 @@ impl Replica {
         self.election.is_established(&self.store)
             && flight.applied.get(self.election.base().stream) == self.election.committed(&self.store)
             && !flight.applies_decisions
+            && (flight.write_error.is_none() || self.next_write().is_none())
             && self.election.proposed().iter().all(is_executed)
             && !self.dirty.has_tainted()
     }
@@ -151,14 +152,14 @@ impl Replica {
             let is_ready = (flight.jobs.is_empty() || job.term == flight.term)
                 && flight.batch.count() - first < COMMANDS_MAX
                 && (flight.batch.bytes() < BYTES_MAX || flight.jobs.is_empty())
-                && !self.libraries.is_unchecked()
+                && (!self.libraries.is_unchecked() || flight.write_error.is_some())
                 && job.search == Search::Done
                 && (has_room || !job.call.has_writes)
                 && (flight.applied.includes(&job.after) || !Rule::After.holds())
                 && (job.term.is_none() || may_decide && !self.waits_for_keys(&job, cx))
                 && (!job.call.has_scripts || flight.scripts.is_none_or(|database| database == job.call.database()))
                 && !may_break_guards(flight, &job.call)
-                && (!job.call.has_flush || cx.is_alone || self.knows_keys(flight));
+                && (!job.call.has_flush || cx.is_alone || flight.write_error.is_some() || self.knows_keys(flight));
             if !is_ready {
                 jobs.push_back(job);
                 continue;
@@ -199,15 +200,16 @@ impl Replica {
                 is_awaited: true,
             };
         }
-        flight.has_writes |= call.has_writes;
+        flight.has_writes |= call.has_writes && flight.write_error.is_none();
         flight.batch.select(call.database());
-        if call.has_scripts && flight.scripts.replace(call.database()).is_none() {
+        if call.has_scripts && flight.write_error.is_none() && flight.scripts.replace(call.database()).is_none() {
             // The first element is no record. It creates the list.
             in_own_database(&[b"RPUSH"], &[b""], &mut flight.batch, cx);
             requests.push(Planned::Ignored(3));
         }
-        let (mut first, mut transaction) = (flight.batch.count(), None);
+        let (mut first, mut transaction, mut has_write) = (flight.batch.count(), None, false);
         transaction::each_or_name(&call.frames, |request| {
+            has_write |= request.is_ok_and(|request| request.command.kind == dynomite_protocol::Kind::Write);
             let planned = match request.map(|request| (request, request.command.routing)) {
                 // The client's node has learned the command, and this one has not. The datastore refuses the changed name.
                 Err(name) => {
@@ -224,6 +226,10 @@ impl Replica {
                     }
                     Planned::Exec
                 }
+                Ok(_) if has_write && flight.write_error.is_some() => {
+                    flight.batch.push_words(&[b"PING"]);
+                    Planned::Passed
+                }
                 Ok((request, _)) if request.command.has(Flags::WRITES_ALL_KEYS) => {
                     plan_flush(request, call.database(), flight, cx)
                 }
@@ -232,6 +238,9 @@ impl Replica {
             requests.push(planned);
             if transaction.is_none() {
                 flight.batch.end_request(first);
+                if let (Some(error), true) = (&flight.write_error, std::mem::take(&mut has_write)) {
+                    flight.batch.refuse(first, error);
+                }
                 first = flight.batch.count();
             }
         });

@@ -38,6 +38,8 @@ pub struct Flight {
     /// The keys that this entry may write, in RESP.
     pub written: Vec<u8>,
     pub has_writes: bool,
+    /// `Some`: the batch only reads, and each write of a client gets this reply.
+    pub write_error: Option<Bytes>,
     /// The database of the batch's scripts, if it has any.
     pub scripts: Option<Database>,
     pub has_copies: bool,

@@ -126,6 +126,7 @@ impl Replica {
         let encoded = if flight.is_last { Vec::new() } else { marker.encode() };
         // Until a rebuild has a source, the marker says how good the datastore's data are.
         let is_written = !self.phase.is_without_source()
+            && flight.write_error.is_none()
             && (!self.markers.is_expected(Some(&encoded))
                 || self.session.is_refused()
                 || self.eviction.evicts_marker());

@@ -25,10 +25,18 @@ impl Replica {
         [(own, theirs), (theirs, own)].map(|(one, other)| one.filtered(|origin, _| origin != GENERATION).beyond(other))
     }
 
-    /// Returns why the datastore must not be read, and whether it can execute calls all the same.
+    /// Returns why the datastore cannot serve all calls, and which ones it can execute all the same.
     fn obstacle(&self, view: &View) -> Option<(&str, Fitness)> {
+        let Some(why) = self.session.obstacle(view.now) else { return self.obstacle_of_data(view) };
+        let serves_reads = self.session.write_error(view.now).is_some()
+            && self.obstacle_of_data(view).is_none()
+            && self.is_last_resort(view);
+        Some((why, if serves_reads { Fitness::ReadOnly } else { Fitness::Unable }))
+    }
+
+    fn obstacle_of_data(&self, view: &View) -> Option<(&str, Fitness)> {
         let is_outvoted = || self.is_outvoted(view).then_some(DIVERGED);
-        if let Some(why) = self.session.obstacle(view.now).or(self.phase.obstacle()).or_else(is_outvoted) {
+        if let Some(why) = self.phase.obstacle().or_else(is_outvoted) {
             Some((why, Fitness::Unable))
         } else if view.defers_to_clock() {
             Some(("this host's clock differs from those of the other replicas", Fitness::Unable))
@@ -41,8 +49,30 @@ impl Replica {
         }
     }
 
+    /// Returns true if no replica of the datacenter takes writes, and none that serves reads has this one's next write.
+    fn is_last_resort(&self, view: &View) -> bool {
+        let next = self.next_write();
+        view.members.group().all(|id| match view.peers.fitness(id, view.now) {
+            Fitness::Unable => true,
+            Fitness::ReadOnly => {
+                next.zip(view.peers.last_report(id)).is_none_or(|(next, one)| !next.is_within(&one.applied))
+            }
+            Fitness::Behind | Fitness::Fit => false,
+        })
+    }
+
+    /// Returns the first entry with effects that the datastore lacks.
+    pub(super) fn next_write(&self) -> Option<&Arc<Entry>> {
+        self.store.beyond(&self.applied).find(|entry| !entry.effects.is_empty() && !self.speculation.includes(entry))
+    }
+
+    /// Returns true if the datastore serves reads, and its error for writes is the best reply that a client can get.
+    pub(super) fn is_read_only(&self, view: &View) -> bool {
+        matches!(self.obstacle(view), Some((_, Fitness::ReadOnly)))
+    }
+
     pub fn is_readable(&self, view: &View) -> bool {
-        self.obstacle(view).is_none()
+        self.obstacle(view).is_none_or(|(_, fitness)| fitness == Fitness::ReadOnly)
     }
 
     pub fn fitness(&self, view: &View) -> Fitness {
@@ -106,8 +136,10 @@ impl Replica {
                 age: self.store.waiting_since(&applied).map_or(Duration::ZERO, |since| view.now.since(since)),
             }
         };
+        let why = self.obstacle(view).map(|(why, _)| why.to_owned());
         Status {
-            obstacle: self.obstacle(view).map(|(why, _)| why.to_owned()),
+            obstacle: why.clone().filter(|_| !self.is_read_only(view)),
+            write_refusal: why.filter(|_| self.is_read_only(view)),
             leader: self.election.leader(view),
             term: self.election.voted().0,
             awaited: self.election.awaited(view).into_iter().chain(self.awaited_witnesses(view)).collect(),

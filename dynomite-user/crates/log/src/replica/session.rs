@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use dynomite_base::Moment;
+use dynomite_protocol::Refusal;
 
 use super::flight::Flight;
 use crate::rules::invariant;
@@ -27,6 +29,8 @@ pub struct Session {
     id: u64,
     /// Why the datastore cannot be used, and since when that is known.
     refusal: Option<(String, Moment)>,
+    /// The error of that refusal, if the datastore serves reads all the same.
+    write_error: Option<Bytes>,
 }
 
 impl Session {
@@ -63,6 +67,12 @@ impl Session {
         self.refusal.is_some()
     }
 
+    /// Returns the datastore's reply to writes, if it answers and refuses nothing else.
+    pub fn write_error(&self, now: Moment) -> Option<&Bytes> {
+        let answers = self.is_established() && self.flight().is_none_or(|flight| !flight.is_overdue(now));
+        self.write_error.as_ref().filter(|_| answers)
+    }
+
     pub fn flight(&self) -> Option<&Flight> {
         if let Connection::Busy(flight) = &self.connection { Some(flight) } else { None }
     }
@@ -88,7 +98,8 @@ impl Session {
 
     pub fn on_greeted(&mut self, id: u64) {
         invariant!(self.is_greeting() && id != 0, "a connection is used only after its marker was read");
-        (self.connection, self.id, self.refusal) = (Connection::Idle, id, None);
+        (self.connection, self.id) = (Connection::Idle, id);
+        self.end_refusal();
     }
 
     pub fn send(&mut self, flight: Flight) {
@@ -113,10 +124,19 @@ impl Session {
         if self.refusal.as_ref().is_none_or(|(before, _)| *before != why) {
             tracing::warn!("{why}");
         }
-        self.refusal = Some((why, now));
+        (self.refusal, self.write_error) = (Some((why, now)), None);
+    }
+
+    /// The datastore has refused a batch with this error, which has no `-` and no line end.
+    pub fn refuse_batch(&mut self, error: &str, now: Moment) {
+        self.refuse(format!("the datastore refuses the log's writes: {error}"), now);
+        let frame = Bytes::from(format!("-{error}\r\n"));
+        let serves_reads =
+            matches!(Refusal::of(&frame), Some(Refusal::DiskFailed | Refusal::ReadOnly | Refusal::TooFewReplicas));
+        self.write_error = serves_reads.then_some(frame);
     }
 
     pub fn end_refusal(&mut self) {
-        self.refusal = None;
+        (self.refusal, self.write_error) = (None, None);
     }
 }
