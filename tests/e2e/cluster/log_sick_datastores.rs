@@ -2,7 +2,7 @@
 
 use dynomite_tests::resp::{request, words};
 use dynomite_tests::site::command;
-use dynomite_tests::{Cluster, Shape, Value, until};
+use dynomite_tests::{Cluster, Datastore, Shape, Value, until};
 
 use super::log_choice::start;
 use super::log_rings::at_quorum;
@@ -48,4 +48,64 @@ fn datastores_whose_saves_fail_serve_reads_and_give_writes_their_own_error() {
     configure(&cluster, "CONFIG SET stop-writes-on-bgsave-error no");
     until("writes are taken again", || cluster.client(1).ask("SET k new") == Value::ok());
     cluster.until_equal();
+}
+
+const UNLOCK: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0";
+
+#[test]
+fn full_datastores_serve_what_a_full_redis_serves() {
+    let (Some(cluster), Some(lone)) = (start(at_quorum(Shape::log(1, 3, 1))), Datastore::redis()) else { return };
+    let library = "#!lua name=own\nredis.register_function{function_name='take', flags={'allow-oom'}, \
+        callback=function(keys) return redis.call('LPOP', keys[1]) end}";
+    let line = |text: &'static str| text.split(' ').collect::<Vec<_>>();
+    let filling = [
+        line("RPUSH q 1 2 3 4 5 6 7 8 9"),
+        line("ZADD z 1 a 2 b 3 c 4 d"),
+        line("MSET lock me other you"),
+        line("XADD x 1 f v"),
+        line("XGROUP CREATE x g 0"),
+        vec!["FUNCTION", "LOAD", library],
+    ];
+    let requests = [
+        line("BLPOP none q 1"),
+        line("BRPOP q 0"),
+        line("BLMPOP 1 2 none q LEFT COUNT 2"),
+        line("BZPOPMIN none z 1"),
+        line("BZMPOP 1 1 z MAX"),
+        line("BLPOP lock 1"),
+        line("BLPOP none 0.01"),
+        line("BLMOVE q r LEFT LEFT 1"),
+        line("XREADGROUP GROUP g c STREAMS x >"),
+        line("XACK x g 1"),
+        line("XINFO GROUPS x"),
+        vec!["EVAL", UNLOCK, "1", "other", "me"],
+        vec!["EVAL", UNLOCK, "1", "lock", "me"],
+        line("SET new 1"),
+        vec!["EVAL_RO", "return redis.call('LLEN', KEYS[1])", "1", "q"],
+        vec!["EVAL", "#!lua flags=allow-oom\nreturn redis.call('INCR', KEYS[1])", "1", "n"],
+        vec!["EVAL", "return redis.pcall('SET', KEYS[1], 1)", "1", "new"],
+        line("FCALL take 1 q"),
+        line("MGET lock other n new"),
+        line("LRANGE q 0 -1"),
+    ];
+    // Each round has a database of its own, and the second one has RESP3. The requests share batches as far as they can.
+    let rounds = [["SELECT 0", "HELLO 2"], ["SELECT 1", "HELLO 3"]];
+    let mut clients = rounds.map(|lines| {
+        [cluster.client(1), lone.client()].map(|mut client| {
+            lines.iter().for_each(|line| assert!(!client.ask(line).is_error()));
+            client.send(&filling.iter().flat_map(request).collect::<Vec<_>>());
+            filling.iter().for_each(|_| _ = client.reply());
+            client
+        })
+    });
+    configure(&cluster, "CONFIG SET maxmemory 1");
+    assert_eq!(lone.client().ask("CONFIG SET maxmemory 1"), Value::ok());
+    for [through, direct] in &mut clients {
+        let all: Vec<u8> = requests.iter().flat_map(request).collect();
+        [&mut *through, direct].into_iter().for_each(|client| client.send(&all));
+        requests.iter().for_each(|words| assert_eq!(through.reply(), direct.reply(), "{words:?}"));
+    }
+    cluster.until_equal();
+    assert_eq!(cluster.datastores()[2].ask("EXISTS lock other n"), Value::Integer(2));
+    cluster.members.iter().for_each(|member| assert!(!member.node.log().contains("must be rebuilt")));
 }

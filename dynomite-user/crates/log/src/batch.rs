@@ -1,7 +1,8 @@
 //! One transaction on the datastore. Owns: its encoding, and the reaction to commands that the datastore refuses.
 //!
 //! A refused command aborts the whole transaction. The batch is then sent again without it, and the refusal becomes its reply. A
-//! datastore that is out of memory refuses every transaction, so it gets the batch in a script that may exceed the limit.
+//! datastore that is out of memory refuses every transaction, so it gets the batch in a script that may exceed the limit,
+//! or in `stages`.
 //!
 //! A write of another replica is left out only if the datastore does not know its command. Otherwise the whole batch waits,
 //! because the log may have the last copy of that write.
@@ -9,6 +10,7 @@
 mod rereads;
 mod script;
 mod sets;
+mod stages;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -25,6 +27,7 @@ use dynomite_protocol::{Database, Databases, Flags, Refusal, Request, Scanned};
 use crate::settings::Names;
 use rereads::Rereads;
 use sets::Sets;
+use stages::{Staged, Stages};
 
 /// Passes each request to `act`, up to the first invalid one.
 pub fn each_request(frames: &[u8], act: impl FnMut(&Request<'_>)) {
@@ -66,12 +69,17 @@ pub struct Batch {
     effects_end: usize,
     /// The commands of each client's request. They are executed together or not at all.
     requests: Vec<Range<usize>>,
+    /// The first command of each request that is a transaction.
+    transactions: Vec<usize>,
     /// The first command of the marker. Without the marker nothing is executed.
     marker: usize,
     refusals: BTreeMap<usize, Vec<u8>>,
     /// Only the first attempt joins SETs, so that a refusal concerns one command.
     sets: Sets,
     is_scripted: bool,
+    /// The command that writes the open marker of `stages`, if the batch may need one.
+    opening: Option<Vec<u8>>,
+    stages: Option<Box<Stages>>,
     /// `Some`: the script has run, and some of its reads are repeated.
     rereads: Option<Box<Rereads>>,
     scanner: ReplyScanner,
@@ -93,6 +101,16 @@ pub enum Progress<'a> {
 }
 
 impl Progress<'_> {
+    fn into_owned(self) -> Progress<'static> {
+        match self {
+            Progress::Incomplete => Progress::Incomplete,
+            Progress::Again => Progress::Again,
+            Progress::Refused(error) => Progress::Refused(error),
+            Progress::Executed(replies) => Progress::Executed(replies.into_owned().into()),
+            Progress::Broken => Progress::Broken,
+        }
+    }
+
     fn refused(error: &[u8]) -> Self {
         Progress::Refused(String::from_utf8_lossy(error[1..].trim_ascii_end()).into_owned())
     }
@@ -193,6 +211,15 @@ impl Batch {
         self.requests.push(first..self.count);
     }
 
+    /// The request that begins with this command is a transaction.
+    pub fn note_transaction(&mut self, first: usize) {
+        self.transactions.push(first);
+    }
+
+    pub fn set_opening(&mut self, words: &[&[u8]]) {
+        encode::command(words, self.opening.insert(Vec::new()));
+    }
+
     /// The marker's last command leaves the connection in the first database.
     pub fn begin_marker(&mut self) {
         (self.marker, self.selected) = (self.count, Database::FIRST);
@@ -238,6 +265,9 @@ impl Batch {
         if let Some(rereads) = &self.rereads {
             return out.extend_from_slice(rereads.commands());
         }
+        if let Some(stages) = &self.stages {
+            return out.extend_from_slice(stages.commands());
+        }
         (self.received, self.errors) = (0, Vec::new());
         if !self.is_sent_as_pushed() {
             self.sets = Sets::default();
@@ -259,6 +289,16 @@ impl Batch {
         if let Some(rereads) = &mut self.rereads {
             return rereads.receive(inbox);
         }
+        if let Some(stages) = &mut self.stages {
+            let (used, staged) = stages.receive(inbox, self.opening.is_some());
+            let progress = match staged {
+                Staged::Incomplete => Progress::Incomplete,
+                Staged::Next => Progress::Again,
+                Staged::Broken => Progress::Broken,
+                Staged::Result(result) => self.on_last_reply(&result).into_owned(),
+            };
+            return (used, progress);
+        }
         let before_result = if self.is_scripted { 0 } else { self.count_sent() + 1 };
         let mut used = 0;
         loop {
@@ -272,13 +312,7 @@ impl Batch {
             };
             used += reply.len();
             match (self.received, reply[0]) {
-                (received, _) if received == before_result => {
-                    let progress = self.on_result(reply);
-                    if let (Progress::Executed(replies), true) = (&progress, self.is_scripted) {
-                        self.rereads = Rereads::of(self, replies).map(Box::new);
-                    }
-                    return (used, if self.rereads.is_some() { Progress::Again } else { progress });
-                }
+                (received, _) if received == before_result => return (used, self.on_last_reply(reply)),
                 // Without MULTI the commands are executed one by one.
                 (0, b'-') => return (used, Progress::Broken),
                 (received, b'-') => self.errors.push((received - 1, reply.to_vec())),
@@ -286,6 +320,14 @@ impl Batch {
             }
             self.received += 1;
         }
+    }
+
+    fn on_last_reply<'a>(&mut self, reply: &'a [u8]) -> Progress<'a> {
+        let progress = self.on_result(reply);
+        if let (Progress::Executed(replies), true) = (&progress, self.is_scripted) {
+            self.rereads = Rereads::of(self, replies).map(Box::new);
+        }
+        if self.rereads.is_some() { Progress::Again } else { progress }
     }
 
     fn on_result<'a>(&mut self, result: &'a [u8]) -> Progress<'a> {
@@ -326,16 +368,29 @@ impl Batch {
             errors.iter().for_each(|(at, error)| self.refuse(*at, error));
             return Progress::Again;
         };
-        let is_of_client = |at: usize| self.requests.iter().any(|request| request.contains(&at));
         let suits_script = || !self.is_scripted && !self.effects().any(|(_, command)| script::is_too_long(command));
         let Some(at) = error.windows(4).position(|word| word == b"OOM ").filter(|_| suits_script()) else {
             return Progress::refused(error);
         };
-        self.is_scripted = true;
-        let growing = self.unrefused().filter(|(at, command)| script::may_grow(command) && is_of_client(*at));
-        let (growing, error): (Vec<usize>, _) = (growing.map(|(at, _)| at).collect(), [b"-", &error[at..]].concat());
-        growing.into_iter().for_each(|at| self.refuse(at, &error));
+        self.begin_script(&[b"-", &error[at..]].concat());
         Progress::Again
+    }
+
+    /// The datastore is out of memory. The requests that it would refuse get its error.
+    fn begin_script(&mut self, error: &[u8]) {
+        let (commands, mut bare, mut refused): (Vec<&[u8]>, _, _) =
+            (Frames(&self.commands).collect(), Vec::new(), Vec::new());
+        for request in &self.requests {
+            let has = |kind: fn(&[u8]) -> bool| commands[request.clone()].iter().any(|command| kind(command));
+            let needs_connection = has(script::needs_connection);
+            if has(script::may_grow) || needs_connection && self.transactions.contains(&request.start) {
+                refused.push(request.start);
+            } else if needs_connection {
+                bare.push(request.clone());
+            }
+        }
+        refused.into_iter().for_each(|at| self.refuse(at, error));
+        (self.is_scripted, self.stages) = (true, Stages::of(self, &bare).map(Box::new));
     }
 
     /// The request of this command is not sent, and has this reply.

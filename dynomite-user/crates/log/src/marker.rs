@@ -40,6 +40,8 @@ pub struct Author {
     pub era: u16,
     /// See `Clocks::ahead_until`.
     pub ahead_until: u64,
+    /// The datastore may have a part of the next batch. See `batch::stages`.
+    pub is_open: bool,
 }
 
 /// The part of a datastore's history that a replay cannot repeat.

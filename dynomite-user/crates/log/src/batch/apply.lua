@@ -12,7 +12,24 @@ local function split(head, first, last)
   end
   return sum
 end
+-- A script cannot send a blocking command. These take what that command would find, after it has checked its timeout.
+local pops = {blpop = 'LPOP', brpop = 'RPOP', bzpopmin = 'ZPOPMIN', bzpopmax = 'ZPOPMAX', blmpop = 'LMPOP', bzmpop = 'ZMPOP'}
+local function pop(name, first, last)
+  local is_counted = string.find(name, 'MPOP')
+  local timeout = tonumber(ARGV[is_counted and first + 1 or last])
+  if not timeout then return {err = 'ERR timeout is not a float or out of range'} end
+  if timeout < 0 then return {err = 'ERR timeout is negative'} end
+  if is_counted then return redis.pcall(name, unpack(ARGV, first + 2, last)) end
+  for at = first + 1, last - 1 do
+    local reply = redis.pcall(name, ARGV[at])
+    if type(reply) == 'string' then return {ARGV[at], reply} end
+    if reply and reply.err then return reply end
+    if reply and reply[1] then return {ARGV[at], reply[1], reply[2]} end
+  end
+end
 local function execute(first, last)
+  local name = #ARGV[first] < 9 and pops[string.lower(ARGV[first])]
+  if name then return pop(name, first, last) end
   if ARGV[first] == 'SPLIT' then return split(ARGV[first + 1], first + 2, last) end
   if ARGV[first] == 'INSERT' then return insert(ARGV[first + 1], first + 2, last) end
   if ARGV[first] == 'REMOVED' then return dyno_removed(unpack(ARGV, first + 1, last)) end

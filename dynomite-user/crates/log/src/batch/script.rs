@@ -5,6 +5,7 @@ use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::{encode, facts};
 
+use super::each_request;
 use crate::effect::forms::is_any;
 
 const INSERT: &str = concat!(
@@ -45,10 +46,30 @@ fn is_own(command: &[u8]) -> bool {
     [INSERT_HEAD, REMOVED_HEAD, ENDED_HEAD].into_iter().any(|head| Arguments::of(command).take(head.len()).eq(head))
 }
 
-/// Returns true for a client's command that a datastore refuses when it is out of memory, or that no script can run.
+/// The blocking commands that a full datastore serves. `apply.lua` takes their elements without a wait.
+const BLOCKING_POPS: [&str; 6] = ["blpop", "brpop", "bzpopmin", "bzpopmax", "blmpop", "bzmpop"];
+
+/// Returns true for a client's command that has this flag, or that is unknown.
+fn has_flag(command: &[u8], flag: &str) -> bool {
+    let mut has_it = true;
+    each_request(command, |request| {
+        has_it = facts::flags(request.command).any(|one| one == flag) && !BLOCKING_POPS.contains(&request.command.name);
+    });
+    has_it && !is_own(command)
+}
+
+/// Returns true for a command that a datastore refuses when it is out of memory.
 pub fn may_grow(command: &[u8]) -> bool {
-    let row = Arguments::of(command).next().and_then(find);
-    !is_own(command) && row.is_none_or(|row| facts::flags(row).any(|flag| matches!(flag, "denyoom" | "noscript")))
+    !is_switch(command) && has_flag(command, "denyoom")
+}
+
+/// Returns true for a command that no script can run, such as another script.
+pub fn needs_connection(command: &[u8]) -> bool {
+    is_switch(command) || has_flag(command, "noscript")
+}
+
+fn is_switch(command: &[u8]) -> bool {
+    Arguments::of(command).next() == Some(b"HELLO")
 }
 
 /// A script passes at most about 8000 words to a command.

@@ -218,6 +218,7 @@ impl Replica {
                 }
                 Ok((_, Routing::Stateful(Stateful::Multi))) => {
                     transaction = Some(requests.len());
+                    flight.batch.note_transaction(first);
                     Planned::Multi { requests: 0, first }
                 }
                 Ok((_, Routing::Stateful(Stateful::Exec))) => {

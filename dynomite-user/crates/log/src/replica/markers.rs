@@ -115,6 +115,7 @@ impl Replica {
             is_merging: unlogged.is_some(),
             era: cx.stamps.era(),
             ahead_until: cx.clocks.ahead_until(),
+            is_open: false,
         };
         let (is_whole, is_sealed) = (self.phase.is_whole(), self.phase.stop() == Stop::Sealed);
         invariant!(!is_sealed || is_whole && self.dirty.is_empty(), "a sealed marker says all about its datastore");
@@ -131,6 +132,17 @@ impl Replica {
                 || self.session.is_refused()
                 || self.eviction.evicts_marker());
         let (Names { positions, recording, .. }, Markers { place, found_at, .. }) = (&*cx.names, &self.markers);
+        let may_take_stages = flight.jobs.iter().any(|one| one.job.call.has_scripts || one.job.call.is_resp3);
+        if may_take_stages && (is_written || flight.has_writes) {
+            let (applied, executed) = (flight.applied.clone(), self.speculation.executed());
+            let open = Marker {
+                applied,
+                executed,
+                author: marker.author.map(|one| Author { is_open: true, ..one }),
+                ..marker
+            };
+            flight.batch.set_opening(&[b"HSET", positions.as_bytes(), &place.field, &open.encode()]);
+        }
         flight.batch.begin_marker();
         flight.batch.in_own_database(&cx.names, |batch| {
             batch.push_words(&[b"HGET", positions.as_bytes(), &found_at.field]);

@@ -6,7 +6,7 @@
 //! | lost replies to the effects of other replicas | asks for those keys; keeps its values if all others lack them |
 //! | the marker is one own entry ahead | marks the keys of that unlogged batch as dirty; the datastore has their names |
 //! | no files, and a sealed marker | continues from the marker |
-//! | the marker is missing, too old, or older than a copied key | rebuilds the datastore |
+//! | the marker is missing, open, too old, or older than a copied key | rebuilds the datastore |
 //! | the marker has several decisions that the log has lost | rebuilds the datastore |
 //! | a damaged record, or a marker further ahead | rebuilds the datastore, and becomes a new incarnation |
 //! | no files, restored files, or files of another boot that were not closed | becomes a new incarnation |
@@ -249,6 +249,8 @@ impl Replica {
             self.renew_incarnation(cx);
         } else if !before.includes(self.store.floor()) {
             self.lose_wholeness("its datastore has lost more writes than the log holds", cx);
+        } else if found.author.is_some_and(|author| author.is_open) {
+            self.lose_wholeness("its datastore was full, and has stopped in the middle of a batch", cx);
         }
         if Rule::Marker.holds() || !self.phase.is_whole() {
             self.applied = before.clone();
