@@ -25,10 +25,7 @@ const fn known(scenario: &'static str, always: &'static [Anomaly], sometimes: &'
     KnownFailure { scenario, always, sometimes, lost_percent_max: 5 }
 }
 
-pub const OF_THE_LOG: &[KnownFailure] = &[
-    // The log's writer waits for the disk. Its node stays ready, and neither answers writes nor passes them on.
-    known("disk-hangs", &[Unavailable], &[]).losing(0),
-];
+pub const OF_THE_LOG: &[KnownFailure] = &[];
 
 pub const OF_PLAIN_REPLICATION: &[KnownFailure] = &[
     // Writes carry no order, so replicas execute concurrent ones in different orders.

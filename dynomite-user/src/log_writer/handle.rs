@@ -2,7 +2,6 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -15,7 +14,7 @@ use dynomite_state::WriteTracker;
 use mio::{Poll, Waker};
 use tokio::sync::oneshot;
 
-use super::{Key, Thread, WAKER};
+use super::{Key, Thread, WAKER, watchdog};
 use crate::net::stream::Stream;
 
 /// The rest of the node, as the writer needs it.
@@ -113,9 +112,7 @@ impl Prepared {
         let run = move || {
             Thread::new(self, options, writer, surroundings).run().into_iter().for_each(|next| _ = ended.send(next));
         };
-        // A node whose writer has broken an invariant must not go on to serve reads, also in a build that unwinds.
-        let run = move || catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| std::process::abort());
-        std::thread::Builder::new().name("log".to_owned()).spawn(run)
+        std::thread::Builder::new().name("log-watchdog".to_owned()).spawn(move || watchdog::or_abort(run))
     }
 
     /// Drops the waiting commands, and returns the failures for the calls among them. Calls come only from workers that were

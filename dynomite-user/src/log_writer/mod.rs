@@ -6,16 +6,18 @@ mod handle;
 mod links;
 mod original;
 mod pipe;
+mod watchdog;
 
 use std::collections::VecDeque;
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use dynomite_base::Moment;
+use dynomite_log::record::Recovered;
 use dynomite_log::{EndTimer, EndsLog, NodeId, Output, Remainder, Ring, Writer};
 use dynomite_ring::Topology;
 use mio::{Events, Poll, Token};
@@ -47,6 +49,19 @@ enum Stage {
     Closed,
 }
 
+/// What follows one round of the loop.
+#[derive(Clone, Copy)]
+enum Step {
+    /// `has_more`: the next round has work without an event.
+    Next {
+        has_more: bool,
+    },
+    LogEnds,
+    NodeStops,
+}
+
+type Opened = io::Result<(Files, Vec<Recovered>)>;
+
 struct Thread {
     poll: Poll,
     commands: Receiver<Command>,
@@ -61,7 +76,10 @@ struct Thread {
     /// A socket with the node's name. The kernel frees it when the process dies.
     claim: Option<UnixDatagram>,
     files: Option<Files>,
+    /// After a failure another thread opens the files, because the disk may hang.
+    opening: Option<Receiver<Opened>>,
     opens_at: Moment,
+    maintains_at: Moment,
     last_error: String,
     stage: Stage,
     /// The node has other tokens, and so another id. It takes that when its links may be closed, or at this time.
@@ -89,7 +107,9 @@ impl Thread {
             tracked: VecDeque::new(),
             claim: None,
             files: None,
+            opening: None,
             opens_at: Moment(0),
+            maintains_at: Moment(0),
             last_error: String::new(),
             stage: Stage::Serving,
             moves: None,
@@ -107,56 +127,58 @@ impl Thread {
         self.writer.set_time(self.now, dynomite_base::epoch_micros());
     }
 
-    fn run(mut self) -> Option<Prepared> {
-        if self.surroundings.is_ending(None).is_some() {
-            return self.end_at_start();
+    fn run(self) -> Option<Prepared> {
+        if self.surroundings.is_ending(None).is_some() { self.end_at_start() } else { watchdog::run(self) }
+    }
+
+    /// Waits for events, and passes them to the writer.
+    fn advance(&mut self, events: &mut Events, has_more: bool) -> Output {
+        let until = self.writer.wakes_at().min(self.maintains_at).since(self.options.clock.now());
+        // epoll counts milliseconds. Rounded up, so that the task is due when the thread wakes.
+        let timeout = if has_more { Duration::ZERO } else { until + Duration::from_micros(999) };
+        if let Err(error) = self.poll.poll(events, Some(timeout)) {
+            assert!(error.kind() == io::ErrorKind::Interrupted, "poll has failed: {error}");
         }
-        let (mut events, mut maintains_at, mut has_more) = (Events::with_capacity(256), Moment(0), true);
-        while !(self.is_stopping && self.stage == Stage::Closed) {
-            let until = self.writer.wakes_at().min(maintains_at).since(self.options.clock.now());
-            // epoll counts milliseconds. Rounded up, so that the task is due when the thread wakes.
-            let timeout = if has_more { Duration::ZERO } else { until + Duration::from_micros(999) };
-            if let Err(error) = self.poll.poll(&mut events, Some(timeout)) {
-                assert!(error.kind() == io::ErrorKind::Interrupted, "poll has failed: {error}");
+        self.look_at_clock();
+        for event in &*events {
+            let is_closed = event.is_read_closed() || event.is_error();
+            match event.token() {
+                WAKER => {}
+                DATASTORE => self.read_datastore(is_closed),
+                Token(token) => _ = self.links.on_event(token - FIRST_TOKEN, is_closed, &mut self.writer, self.now),
             }
-            self.look_at_clock();
-            for event in &events {
-                let is_closed = event.is_read_closed() || event.is_error();
-                match event.token() {
-                    WAKER => {}
-                    DATASTORE => self.read_datastore(is_closed),
-                    Token(token) => _ = self.links.on_event(token - FIRST_TOKEN, is_closed, &mut self.writer, self.now),
-                }
-            }
-            if has_more {
-                self.read_datastore(true);
-                self.links
-                    .readable()
-                    .into_iter()
-                    .for_each(|index| _ = self.links.on_event(index, true, &mut self.writer, self.now));
-            }
-            self.take_commands();
-            if maintains_at <= self.now {
-                maintains_at = self.now + MAINTENANCE;
-                self.maintain();
-            }
-            self.end_timer.follow(&mut self.writer, |peer| self.surroundings.is_ending(peer));
-            let output = self.writer.advance();
-            has_more = self.perform(output) || self.move_if_due() || self.close_if_due();
-            if self.moves.is_none() && !self.ring_waiters.is_empty() {
-                self.maintain();
-                self.ring_waiters.clear();
-            }
-            if let Some((_, done)) = self.copying.take_if(|(keys, _)| !self.writer.wants_any(keys)) {
-                let _ = done.send(());
-            }
-            if self.end_timer.is_due(&self.writer) {
-                return self.end();
-            }
-            has_more |= self.datastore.as_ref().is_some_and(|pipe| pipe.is_readable && pipe.is_established);
-            has_more |= !self.links.readable().is_empty();
         }
-        None
+        if has_more {
+            self.read_datastore(true);
+            for index in self.links.readable() {
+                self.links.on_event(index, true, &mut self.writer, self.now);
+            }
+        }
+        self.take_commands();
+        if self.maintains_at <= self.now {
+            self.maintains_at = self.now + MAINTENANCE;
+            self.maintain();
+        }
+        self.end_timer.follow(&mut self.writer, |peer| self.surroundings.is_ending(peer));
+        self.writer.advance()
+    }
+
+    /// `written` is the result of the output's changes of the files.
+    fn finish_step(&mut self, written: io::Result<()>, output: Output) -> Step {
+        let has_news = self.send(written, output) || self.move_if_due() || self.close_if_due();
+        if self.moves.is_none() && !self.ring_waiters.is_empty() {
+            self.maintain();
+            self.ring_waiters.clear();
+        }
+        if let Some((_, done)) = self.copying.take_if(|(keys, _)| !self.writer.wants_any(keys)) {
+            let _ = done.send(());
+        }
+        let has_replies = self.datastore.as_ref().is_some_and(|pipe| pipe.is_readable && pipe.is_established);
+        match () {
+            () if self.end_timer.is_due(&self.writer) => Step::LogEnds,
+            () if self.is_stopping && self.stage == Stage::Closed => Step::NodeStops,
+            () => Step::Next { has_more: has_news || has_replies || !self.links.readable().is_empty() },
+        }
     }
 
     fn take_commands(&mut self) {
@@ -247,7 +269,15 @@ impl Thread {
         let opened = match (&self.claim, &self.options.directory) {
             (None, _) => return,
             (_, None) => Ok((None, Vec::new())),
-            (_, Some(directory)) => Files::open(directory).map(|(files, recovered)| (Some(files), recovered)),
+            (_, Some(directory)) => {
+                let opened = match self.last_error.is_empty() {
+                    true => Some(Files::open(directory)),
+                    false => self.opening.get_or_insert_with(|| open_aside(directory.clone())).try_recv().ok(),
+                };
+                let Some(opened) = opened else { return };
+                self.opening = None;
+                opened.map(|(files, recovered)| (Some(files), recovered))
+            }
         };
         self.look_at_clock();
         match opened {
@@ -305,9 +335,13 @@ impl Thread {
 
     /// Returns true if the writer has got news meanwhile.
     fn perform(&mut self, mut output: Output) -> bool {
-        if let Some(files) = &mut self.files
-            && let Err(error) = files.apply(std::mem::take(&mut output.files))
-        {
+        let written = self.files.as_mut().map_or(Ok(()), |files| files.apply(std::mem::take(&mut output.files)));
+        self.send(written, output)
+    }
+
+    /// The same for the rest of an output whose changes of the files had this result.
+    fn send(&mut self, written: io::Result<()>, mut output: Output) -> bool {
+        if let Err(error) = written {
             self.fail(&error, output);
             return true;
         }
@@ -392,6 +426,16 @@ impl Thread {
         }
         true
     }
+}
+
+fn open_aside(directory: std::path::PathBuf) -> Receiver<Opened> {
+    let (sender, opened) = channel();
+    let failed = sender.clone();
+    let open = move || _ = sender.send(Files::open(&directory));
+    if let Err(error) = std::thread::Builder::new().name("log-open".to_owned()).spawn(open) {
+        let _ = failed.send(Err(error));
+    }
+    opened
 }
 
 impl EndsLog for Thread {
