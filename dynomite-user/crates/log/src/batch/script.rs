@@ -37,7 +37,7 @@ pub fn insert_checks(key: &[u8]) -> [Vec<&[u8]>; 5] {
         vec![b"XADD", key, b"0-0", b"", b""],
         vec![b"XDEL", key, b"0-0"],
         vec![b"XINFO", b"STREAM", key],
-        vec![b"XREVRANGE", key, b"0-0", b"0-0"],
+        vec![b"XREVRANGE", key, b"+", b"-", b"COUNT", b"0"],
         vec![b"XSETID", key, b"none"],
     ]
 }
