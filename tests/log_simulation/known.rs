@@ -59,7 +59,7 @@ pub const KNOWN: &[Known] = &[
     },
     cost(
         "whole keys are copied",
-        "A write of one member, or RENAME, copies its whole key.",
+        "Concurrent increments of one member, and RENAME, copy their whole key.",
         &[Kind::Cost(Cause::WholeKeyCopies)],
     ),
     cost(

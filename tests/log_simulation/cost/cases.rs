@@ -55,10 +55,11 @@ fn cause_of_writes(racks: &[usize], members: usize, line: impl Fn(usize) -> Stri
 }
 
 #[test]
-fn concurrent_increments_of_members_copy_their_sorted_set() {
-    let increment = |number| format!("ZINCRBY {{k}}0 1 m{number}");
-    assert_eq!(cause_of_writes(&[1, 1], 3000, |number| format!("ZADD {{k}}0 2 m{number}")), None);
-    assert_eq!(cause_of_writes(&[1, 1], 3000, increment), Some(Cause::WholeKeyCopies));
+fn concurrent_increments_copy_their_sorted_set_only_if_they_meet_in_one_member() {
+    for command in ["ZADD {k}0 2", "ZADD {k}0 GT 2", "ZINCRBY {k}0 1"] {
+        assert_eq!(cause_of_writes(&[1, 1], 3000, |number| format!("{command} m{number}")), None, "{command}");
+    }
+    assert_eq!(cause_of_writes(&[1, 1], 3000, |_| "ZINCRBY {k}0 1 m".to_owned()), Some(Cause::WholeKeyCopies));
 }
 
 #[test]

@@ -195,7 +195,7 @@ impl Effect {
                 let is_option = |word: &&[u8]| forms::is_any(word, &["nx", "xx", "gt", "lt", "ch", "incr"]);
                 let options = || Arguments::of(&self.command).skip(2).take_while(is_option).count();
                 match Arguments::of(&self.command).next().and_then(find)?.name {
-                    "hincrbyfloat" => Some((2, 2, 0)),
+                    "hincrbyfloat" | "setbit" => Some((2, 2, 0)),
                     "zincrby" | "zadd" => Some((2 + options(), 2, 1)),
                     "geoadd" => Some((2 + options(), 3, 2)),
                     _ => None,

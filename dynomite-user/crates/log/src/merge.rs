@@ -35,14 +35,17 @@ pub struct History {
 #[derive(Clone, Default)]
 struct Changes {
     /// The last stamp of each `Class`.
-    latest: [Stamp; 7],
+    latest: [Stamp; CLASSES],
     /// For each field or member the last stamp of each `Slot`.
-    elements: HashMap<Bytes, [Stamp; 4]>,
+    elements: HashMap<Bytes, [Stamp; 6]>,
     effects: Vec<(Stamp, Effect)>,
     trims: trims::Trims,
 }
 
-/// Effects of one class commute, or one overwrites the other. A deadline commutes with everything, `Other` with nothing.
+const CLASSES: usize = Class::Other as usize + 1;
+
+/// Effects of one class commute, or one overwrites the other, unless they have an element in the slot `Unordered`. A deadline
+/// commutes with everything, `Other` with nothing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Class {
     Deadline,
@@ -51,11 +54,17 @@ enum Class {
     Set,
     SortedSet,
     Stream,
+    Bits,
     Other,
 }
 
-fn class_of(kind: Kind) -> Class {
-    match kind {
+fn class_of(effect: &Effect) -> Class {
+    match effect.head.kind {
+        Kind::Other if effect.elements().next().is_some() => match () {
+            () if effect.is_named("hincrbyfloat") => Class::Hash,
+            () if effect.is_named("setbit") => Class::Bits,
+            () => Class::SortedSet,
+        },
         Kind::Deadline => Class::Deadline,
         Kind::Add => Class::Counter,
         Kind::HashPut | Kind::HashDelete | Kind::HashAdd => Class::Hash,
@@ -75,14 +84,25 @@ enum Slot {
     Field,
     Member,
     Score,
+    Bit,
+    /// The result of such a write depends on the element's previous value, and on the order.
+    Unordered,
+}
+
+fn slot_of(effect: &Effect) -> Slot {
+    match effect.head.kind {
+        Kind::HashAdd => Slot::FieldIncrement,
+        Kind::Other if class_of(effect) != Class::Bits => Slot::Unordered,
+        _ => overwriters_of(effect),
+    }
 }
 
 /// Returns the writes that overwrite the elements of an effect.
 fn overwriters_of(effect: &Effect) -> Slot {
-    match class_of(effect.head.kind) {
+    match class_of(effect) {
         Class::Hash => Slot::Field,
         Class::Set => Slot::Member,
-        Class::Other if effect.is_named("hincrbyfloat") => Slot::Field,
+        Class::Bits => Slot::Bit,
         _ => Slot::Score,
     }
 }
@@ -157,13 +177,13 @@ impl History {
         match effect.head.kind {
             Kind::Overwrite | Kind::Flush => self.overwritten = self.overwritten.max(stamp),
             Kind::Image | Kind::FieldProbe => {}
-            kind => {
+            _ => {
                 let changes = self.changes.get_or_insert_default();
-                let latest = &mut changes.latest[class_of(kind) as usize];
+                let latest = &mut changes.latest[class_of(effect) as usize];
                 *latest = stamp.max(*latest);
-                for element in Some(effect).filter(|_| kind != Kind::Other).into_iter().flat_map(Effect::elements) {
+                let slot = slot_of(effect);
+                for element in effect.elements() {
                     let stamps = changes.elements.entry(effect.command.slice_ref(element)).or_default();
-                    let slot = if kind == Kind::HashAdd { Slot::FieldIncrement } else { overwriters_of(effect) };
                     let last = &mut stamps[slot as usize];
                     *last = stamp.max(*last);
                 }
@@ -220,9 +240,9 @@ impl History {
             return merged;
         }
         let ending = self.lives.ending_of(entry, &effect);
-        let class = class_of(kind);
+        let class = class_of(&effect);
         let conflicts = |other: usize| other != class as usize || class == Class::Other;
-        let is_unordered = class != Class::Deadline && (1..7).any(|other| conflicts(other) && is_later(other));
+        let is_unordered = class != Class::Deadline && (1..CLASSES).any(|other| conflicts(other) && is_later(other));
         // A key loses its deadline with its last element, unless a concurrent effect has added another one before.
         let may_inherit_deadline = effect.head.probe == ABSENT && self.deadline.is_some();
         merged.differs = is_unordered && Rule::Doubt.holds() || has_expired || may_inherit_deadline;
@@ -238,7 +258,12 @@ impl History {
         let has_later = |element: &[u8], slot: Slot| {
             changes.elements.get(element).is_some_and(|stamps| stamps[slot as usize] > stamp)
         };
-        let overwriters = overwriters_of(&effect);
+        let (overwriters, is_own_unordered) = (overwriters_of(&effect), matches!(slot_of(&effect), Slot::Unordered));
+        let has_other_order = |element: &[u8]| {
+            let changers = [Slot::FieldIncrement, overwriters].into_iter().filter(|_| is_own_unordered);
+            changers.chain([Slot::Unordered]).any(|slot| has_later(element, slot))
+        };
+        merged.differs |= effect.elements().any(has_other_order) && Rule::Doubt.holds();
         let kept = effect.keeping(|element| !has_later(element, overwriters) || !Rule::Skip.holds());
         let Some(effect) = kept.filter(|_| class != Class::Deadline) else {
             return Merged { is_skipped_creation: effect.head.probe == ABSENT && effect.may_create(), ..merged };
