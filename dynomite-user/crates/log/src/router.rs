@@ -119,6 +119,10 @@ pub struct Router {
     /// The tasks in the states `Sent` and `Applying`.
     sent: BTreeMap<u64, u64>,
     applying: Vec<u64>,
+    /// The receivers and ids of the calls that can be repeated. It may still have calls that have ended.
+    repeatable: BTreeSet<(NodeId, u64)>,
+    /// The tasks of other nodes' blocking commands, by their senders and ids.
+    waits: BTreeMap<(NodeId, u64), u64>,
     calls_sent: u64,
     acknowledged: Acknowledged,
     pub jobs: VecDeque<Job>,
@@ -194,6 +198,9 @@ impl Router {
         let blocking = wait.map(|wait| Blocking { until: wait.millis.map(until), ..Blocking::default() });
         let (deadline, state) = (until(call.timeout.into()), State::Waiting(Failure::NoReplica));
         self.last_task += 1;
+        if let (Sender::Node(node, id), Some(_)) = (sender, &blocking) {
+            self.waits.insert((node, id), self.last_task);
+        }
         let task = Task {
             call: call.into(),
             sender,
@@ -289,7 +296,14 @@ impl Router {
         if let State::Sent { id, .. } = task.state {
             self.sent.remove(&id);
         }
-        task.blocking.iter().for_each(|blocking| cx.waiters.remove(number, &blocking.keys));
+        if let Some(blocking) = &task.blocking {
+            cx.waiters.remove(number, &blocking.keys);
+        }
+        if let Sender::Node(node, id) = task.sender
+            && self.waits.get(&(node, id)) == Some(&number)
+        {
+            self.waits.remove(&(node, id));
+        }
         Some(task)
     }
 

@@ -8,9 +8,12 @@ use bytes::Bytes;
 /// Waiters of one kind compete for the same elements, so only the first of them tries again. `None`: each one does.
 pub type WaiterKind = Option<bool>;
 
+/// The waiters of one key: those that each try again, and then those of each kind.
+type Queues = [VecDeque<u64>; 3];
+
 #[derive(Clone, Default)]
 pub struct Waiters {
-    by_key: HashMap<Bytes, VecDeque<(u64, WaiterKind)>>,
+    by_key: HashMap<Bytes, Queues>,
     /// The tasks that must try again.
     pub woken: Vec<u64>,
 }
@@ -21,18 +24,20 @@ impl Waiters {
     }
 
     pub fn add(&mut self, task: u64, kind: WaiterKind, keys: &[Bytes]) {
-        keys.iter().for_each(|key| self.by_key.entry(key.clone()).or_default().push_back((task, kind)));
+        let queue = kind.map_or(0, |kind| 1 + usize::from(kind));
+        keys.iter().for_each(|key| self.by_key.entry(key.clone()).or_default()[queue].push_back(task));
     }
 
     /// The next waiter tries again if this one was the first, because it may have left elements.
     pub fn remove(&mut self, task: u64, keys: &[Bytes]) {
         for key in keys {
-            let Some(queue) = self.by_key.get_mut(key) else { continue };
-            let Some(at) = queue.iter().position(|(one, _)| *one == task) else { continue };
-            let kind = queue.remove(at).and_then(|(_, kind)| kind);
-            let next = queue.iter().position(|(_, other)| kind.is_some() && *other == kind).filter(|next| *next >= at);
-            self.woken.extend(next.map(|next| queue[next].0));
-            if queue.is_empty() {
+            let Some(queues) = self.by_key.get_mut(key) else { continue };
+            for (number, queue) in queues.iter_mut().enumerate() {
+                let Some(at) = queue.iter().position(|one| *one == task) else { continue };
+                queue.remove(at);
+                self.woken.extend(queue.front().filter(|_| number > 0 && at == 0));
+            }
+            if queues.iter().all(VecDeque::is_empty) {
                 self.by_key.remove(key);
             }
         }
@@ -41,12 +46,11 @@ impl Waiters {
     #[inline]
     pub fn touch(&mut self, key: &[u8]) {
         if !self.by_key.is_empty()
-            && let Some(queue) = self.by_key.get(key)
+            && let Some([each, kinds @ ..]) = self.by_key.get(key)
         {
-            let mut is_woken = [false; 2];
-            let is_first = |kind: bool| !std::mem::replace(&mut is_woken[usize::from(kind)], true);
-            let mut is_first = is_first;
-            self.woken.extend(queue.iter().filter(|(_, kind)| kind.is_none_or(&mut is_first)).map(|(task, _)| *task));
+            let start = self.woken.len();
+            self.woken.extend(each.iter().chain(kinds.iter().filter_map(VecDeque::front)));
+            self.woken[start..].sort_unstable();
         }
     }
 

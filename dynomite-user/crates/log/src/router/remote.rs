@@ -46,12 +46,7 @@ impl Router {
         task.unlinked_at = None;
         // A call that waits at another node has no deadline, and would keep all later answers there.
         let has_receipt = call.has_writes && !(is_home && call.wait.is_some());
-        let is_awaited = |number: &u64| {
-            self.tasks.get(number).is_some_and(|task| {
-                matches!(task.state, State::Sent { to: other, .. } if other == to) && task.last_sent.is_some()
-            })
-        };
-        let oldest = self.sent.iter().find(|(_, number)| is_awaited(number)).map_or(id, |(id, _)| *id);
+        let oldest = self.oldest_awaited(to).unwrap_or(id);
         let receipt = Receipt { sender: cx.process, receiver: cx.peers.process(to), is_repetition: false, oldest };
         let (is_repeatable, receipt) = (has_receipt || !call.has_writes, has_receipt.then_some(receipt));
         let message = Message::Call { id, call: Box::new(call), route, receipt };
@@ -59,8 +54,21 @@ impl Router {
             task.last_sent = is_repeatable.then(|| (message.clone(), cx.peers.next_hop(to, cx.now), cx.now));
         }
         self.sent.insert(id, number);
+        self.repeatable.extend(is_repeatable.then_some((to, id)));
         cx.counts.calls_forwarded += 1;
         cx.send(to, message);
+    }
+
+    /// Returns the lowest id of a call that this node may send to that one again.
+    fn oldest_awaited(&mut self, node: NodeId) -> Option<u64> {
+        loop {
+            let (to, id) = *self.repeatable.range((node, 0)..=(node, u64::MAX)).next()?;
+            if self.sent.get(&id).and_then(|number| self.tasks.get(number)).is_some_and(|task| task.last_sent.is_some())
+            {
+                return Some(id);
+            }
+            self.repeatable.remove(&(to, id));
+        }
     }
 
     pub fn on_message(&mut self, from: NodeId, message: Message, replica: Option<&Replica>, cx: &mut Context) {
@@ -77,7 +85,7 @@ impl Router {
                 None => {}
             },
             Message::Unblock { id, with_error } => {
-                for number in self.numbers(|task| task.sender == Sender::Node(from, id)) {
+                if let Some(number) = self.waits.get(&(from, id)).copied() {
                     self.end_wait(number, if with_error { UNBLOCKED } else { NOTHING }, cx);
                 }
             }

@@ -47,7 +47,7 @@ impl Router {
         cx: &mut Context,
     ) {
         let own = self.sent.get(&id).copied().filter(|_| step != WaitStep::Resume);
-        let Some(number) = own.or_else(|| self.numbers(|task| task.sender == Sender::Node(from, id)).pop()) else {
+        let Some(number) = own.or_else(|| self.waits.get(&(from, id)).copied()) else {
             // The client waits elsewhere now.
             return cx.send_through(from, from, Message::Unblock { id, with_error: false });
         };
