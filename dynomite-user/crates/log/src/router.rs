@@ -281,6 +281,7 @@ impl Router {
                     since,
                     deadline,
                     search: Default::default(),
+                    failure: Failure::NoReplica,
                 });
                 return task.state = State::Here;
             }

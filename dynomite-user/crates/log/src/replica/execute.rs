@@ -46,6 +46,8 @@ pub struct Job {
     pub since: Moment,
     pub deadline: Moment,
     pub search: Search,
+    /// It fails in this way if it is not executed in time.
+    pub failure: Failure,
 }
 
 /// A job in a batch.
@@ -161,7 +163,8 @@ impl Replica {
                 && !may_break_guards(flight, &job.call)
                 && (!job.call.has_flush || cx.is_alone || flight.write_error.is_some() || self.knows_keys(flight));
             if !is_ready {
-                jobs.push_back(job);
+                let waits_for_links = !has_room && job.call.has_writes && (may_decide || job.term.is_none());
+                jobs.push_back(Job { failure: if waits_for_links { Failure::SlowLinks } else { job.failure }, ..job });
                 continue;
             }
             if job.call.is_repeated {

@@ -16,18 +16,14 @@ const LOST_AFTER: Duration = Duration::from_secs(2);
 impl Router {
     pub(super) fn retry(&mut self, replica: Option<&Replica>, cx: &mut Context) {
         let own = replica.map_or(Fitness::Unable, |replica| replica.fitness(cx));
-        let failure = match replica {
-            Some(replica) if replica.is_full(cx) => Failure::LogFull,
-            Some(replica) if cx.is_congested() || replica.election().room() == 0 => Failure::SlowLinks,
-            _ => Failure::NoReplica,
-        };
+        let is_full = replica.is_some_and(|replica| replica.is_full(cx));
         // Jobs in the queue have not been executed, and another replica may be better now.
         let is_stale = |job: &Job| own == Fitness::Unable || job.deadline <= cx.now;
         let (stale, jobs) = self.jobs.drain(..).partition(is_stale);
         self.jobs = jobs;
         for job in Vec::from(stale) {
             if let Some(task) = self.tasks.get_mut(&job.task) {
-                task.state = State::Waiting(failure);
+                task.state = State::Waiting(if is_full { Failure::LogFull } else { job.failure });
             }
         }
         self.has_waiting = !self.jobs.is_empty();
