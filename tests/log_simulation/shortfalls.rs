@@ -4,7 +4,7 @@ use dynomite_log::rules::Rule;
 use dynomite_tests::resp::words;
 
 use crate::datastore::Policy;
-use crate::histories::{QUORUM, cluster, status, with_and_without};
+use crate::histories::{QUORUM, cluster, isolate, status, with_and_without};
 use crate::shards::{HALF, ask, keys, replies, start};
 use crate::world::World;
 
@@ -199,13 +199,35 @@ fn a_flushed_datastore_gives_no_other_replica_the_absence_of_a_key() {
 }
 
 #[test]
-fn a_flush_while_the_node_is_down_is_noticed_although_most_keys_are_newer() {
-    let mut world = cluster(&[3], false);
-    write(&mut world, "old", 100, "");
-    world.kill(2, true);
-    world.flush_datastore(2, Some(0));
-    write(&mut world, "new", 150, "");
-    world.run(1500);
-    world.start(2);
-    assert_eq!(keys(&mut world).len(), 250);
+fn a_flush_while_the_node_is_away_is_noticed_although_most_keys_are_newer() {
+    for is_cut in [false, true] {
+        let mut world = cluster(&[3], false);
+        write(&mut world, "old", 100, "");
+        world.run(1500);
+        if is_cut {
+            isolate(&mut world, 2)
+        } else {
+            world.kill(2, true)
+        }
+        world.flush_datastore(2, Some(0));
+        write(&mut world, "new", 150, "");
+        world.run(1500);
+        world.cuts.clear();
+        world.start(2);
+        assert_eq!(keys(&mut world).len(), 250);
+    }
+}
+
+#[test]
+fn a_flush_is_noticed_beside_a_larger_database_and_with_a_policy_that_has_evicted_nothing() {
+    for (policy, other_keys) in [(Policy::NoEviction, 100), (Policy::Volatile, 0), (Policy::AllKeys, 0)] {
+        let mut world = cluster(&[3], false);
+        world.nodes.iter_mut().for_each(|node| node.policy = policy);
+        write(&mut world, "k", 40, "");
+        ask(&mut world, 0, 0, "SELECT 1");
+        (0..other_keys / 50).for_each(|round| write(&mut world, &format!("other{round}-"), 50, ""));
+        world.run(1500);
+        world.flush_datastore(1, Some(0));
+        assert_eq!(keys(&mut world).len(), 40 + other_keys);
+    }
 }

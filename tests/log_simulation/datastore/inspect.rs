@@ -112,8 +112,10 @@ impl Datastore {
         found
     }
 
+    /// Evicts a key.
     pub fn delete(&mut self, database: u8, key: &[u8]) {
         let millis = self.millis;
+        self.evicted += 1;
         self.keyspace(database.into()).delete(key, millis);
     }
 }

@@ -104,6 +104,7 @@ pub struct Datastore {
     pub is_full: bool,
     /// The time that INFO shows differs by so many milliseconds from the host's.
     pub clock_error: i64,
+    evicted: u64,
     /// It counts so many further keys, which have expired.
     pub unreclaimed: Option<u64>,
     /// The time of its last RDB file, or 0 before the first one. `None`: it never saves.
@@ -161,6 +162,7 @@ impl Datastore {
             is_refusing,
             is_full,
             clock_error: 0,
+            evicted: 0,
             unreclaimed: None,
             saved_at: None,
         }
@@ -283,6 +285,9 @@ impl Datastore {
             }
             return info
                 + &self.unreclaimed.map_or(String::new(), |count| format!("db0:keys={count},expires={count}\r\n"));
+        }
+        if is(section, "stats") {
+            return format!("evicted_keys:{}\r\n", self.evicted);
         }
         if is(section, "server") {
             return format!("server_time_usec:{}\r\n", self.millis.saturating_add_signed(self.clock_error) * 1000);

@@ -13,31 +13,45 @@ use crate::position::NodeId;
 /// A replica that lacks fewer keys is left to `admin repair`, so that a few direct writes to a datastore start no rebuild.
 pub const MISSING_MIN: u64 = 10;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Class {
-    All,
-    WithDeadline,
+/// The keys of one database: all, or those with a deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Class {
+    pub database: u8,
+    pub has_deadline: bool,
 }
 
-/// The keys of each class that the whole ring would have if it were as full as one datastore.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyCounts([u64; 2]);
+impl Class {
+    pub fn all(databases: u8) -> impl Iterator<Item = Class> {
+        (0..databases).flat_map(|database| [false, true].map(|has_deadline| Class { database, has_deadline }))
+    }
+}
+
+/// The keys of each class that the whole ring would have if it were as full as one datastore. Empty databases at the end are left out.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyCounts(Vec<[u64; 2]>);
 
 impl KeyCounts {
     /// Reads the reply to `INFO keyspace`. `None`: the datastore has denied it.
     pub fn read(reply: &[u8], databases: Databases, owned: &TokenSet) -> Option<KeyCounts> {
-        let (info, mut sums) = (String::from_utf8_lossy(reply), [0_u128; 2]);
+        let (info, mut counts) = (String::from_utf8_lossy(reply), Vec::new());
+        let scale = |count: u64| (u128::from(count) << 32).checked_div(owned.size().into()).unwrap_or(0);
         for (number, keys, with_deadline) in keyspace_with_deadlines(&info) {
-            if databases.of_datastore(number).is_some() {
-                sums = [sums[0] + u128::from(keys), sums[1] + u128::from(with_deadline)];
-            }
+            let Some(at) = databases.of_datastore(number).map(|database| usize::from(database.number())) else {
+                continue;
+            };
+            counts.resize(counts.len().max(at + 1), [0; 2]);
+            counts[at] = [keys, with_deadline].map(|count| scale(count).try_into().unwrap_or(u64::MAX));
         }
-        let scale = |sum: u128| (sum << 32).checked_div(owned.size().into()).unwrap_or(0);
-        info.contains("# Keyspace").then(|| KeyCounts(sums.map(|sum| scale(sum).try_into().unwrap_or(u64::MAX))))
+        info.contains("# Keyspace").then_some(KeyCounts(counts))
     }
 
-    pub fn of(self, class: Class) -> u64 {
-        self.0[class as usize]
+    /// Returns the number of databases up to the last one with keys.
+    pub fn databases(&self) -> u8 {
+        self.0.len().try_into().unwrap_or(u8::MAX)
+    }
+
+    pub fn of(&self, class: Class) -> u64 {
+        self.0.get(usize::from(class.database)).map_or(0, |counts| counts[usize::from(class.has_deadline)])
     }
 }
 

@@ -16,6 +16,12 @@ pub const STEP: &[u8] = b"1000";
 pub struct Scan(Vec<Database>);
 
 impl Scan {
+    /// Returns the cursor before the keys of one database, which leaves out all others.
+    pub fn start_of(database: Database) -> Bytes {
+        // The datastore reads this as 0, too.
+        database.name(b"00").into_owned().into()
+    }
+
     pub fn push(cursor: &[u8], count: &[u8], databases: Databases, batch: &mut Batch) -> Scan {
         let cursors: Vec<(Database, &[u8])> = match cursor == START {
             true => databases.iter().map(|database| (database, cursor)).collect(),

@@ -1,4 +1,4 @@
-//! Notices a datastore that has kept its marker and lost most of its keys, or most of those with a deadline.
+//! Notices a datastore that has kept its marker and lost most keys of a database, or most of those with a deadline.
 //!
 //! 1. The replica counts its keys each second, and reports the counts. `key_counts` says when they are suspicious.
 //! 2. It then asks each witness for a sample of the shard's keys (`samples`), and looks for them when it has the same entries.
@@ -7,6 +7,7 @@
 //! The replica serves meanwhile, unless its datastore may just have restarted. It begins to be a source only after a new count,
 //! and each batch that reads keys for other replicas counts, too. So the absence of a lost key reaches no other replica.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -49,7 +50,9 @@ pub struct Audit {
     /// The counts are from before the end of a rebuild.
     is_stale: bool,
     new_until: Moment,
-    classes: [ClassState; 2],
+    /// The datastore has evicted keys since its start, or does not tell.
+    has_evicted: bool,
+    classes: BTreeMap<Class, ClassState>,
     check: Option<Check>,
     /// The first `Scan` of each rebuild, which waits for the next count and its check.
     scans: Vec<(NodeId, Message)>,
@@ -82,7 +85,9 @@ impl Check {
     fn shows_loss(&self, witness_count: u64) -> bool {
         let lacking =
             u128::from(witness_count) * u128::from(self.missing) / u128::from(self.found + self.missing).max(1);
-        self.missing >= MISSING_MIN && (self.missing > self.found || self.own.is_new && lacking > self.own.now.into())
+        self.missing >= MISSING_MIN
+            && (self.missing > self.found
+                || (self.own.is_new || self.own.has_fallen()) && lacking > self.own.now.into())
     }
 }
 
@@ -107,7 +112,7 @@ pub struct Inquiry {
 
 impl Audit {
     pub fn counts(&self) -> KeyCounts {
-        self.counts.unwrap_or_default()
+        self.counts.clone().unwrap_or_default()
     }
 
     /// Returns true while the datastore must not serve.
@@ -123,9 +128,14 @@ impl Audit {
     /// A new connection has got this reply to INFO.
     pub fn on_greeting(&mut self, info: &[u8], view: &View) {
         (self.new_until, self.check) = (view.now + NEW_FOR, None);
-        self.classes.iter_mut().for_each(|class| class.checks_at = Default::default());
-        (self.counts, self.counts_at) =
-            (KeyCounts::read(info, view.settings.databases, &view.ring.own), view.now + COUNT_PERIOD);
+        self.classes.values_mut().for_each(|class| class.checks_at = Default::default());
+        self.counts_at = view.now + COUNT_PERIOD;
+        self.read(info, view);
+    }
+
+    fn read(&mut self, info: &[u8], view: &View) {
+        self.counts = KeyCounts::read(info, view.settings.databases, &view.ring.own);
+        self.has_evicted = value_of(&String::from_utf8_lossy(info), "evicted_keys").is_none_or(|count| count != "0");
     }
 
     pub fn forget_question(&mut self, to: NodeId) {
@@ -148,7 +158,7 @@ impl Audit {
         let current = [(check.witnesses[check.at], sample.counts.of(check.class))];
         let is_only_witness = check.witnesses.len() == 1;
         if !check.own.is_under_half_of(current[0].1) || is_only_witness && check.own.witnesses(&current).is_empty() {
-            self.classes[check.class as usize].checks_at = [now + REPORT_PERIOD; 2];
+            self.classes.entry(check.class).or_default().checks_at = [now + REPORT_PERIOD; 2];
             self.check = None;
         } else {
             check.step = Step::Answered(sample, now);
@@ -159,14 +169,17 @@ impl Audit {
     fn pass(&mut self, now: Moment) {
         if let Some(Check { class, own, since, .. }) = self.check.take() {
             let pause = now.since(since) * PAUSE_FACTOR;
-            self.classes[class as usize] =
-                ClassState { before: own.now, checks_at: [now + pause, now + pause.max(PAUSE)] };
+            self.classes
+                .insert(class, ClassState { before: own.now, checks_at: [now + pause, now + pause.max(PAUSE)] });
         }
     }
 
-    fn begin_check_if_due(&mut self, counts: KeyCounts, view: &View) {
-        for class in [Class::All, Class::WithDeadline] {
-            let state = &mut self.classes[class as usize];
+    fn begin_check_if_due(&mut self, view: &View) {
+        let Some(counts) = &self.counts else { return };
+        let reports = view.others().filter_map(|member| view.peers.last_report(member.id));
+        let used = reports.map(|report| report.history.keys.databases()).fold(counts.databases(), u8::max);
+        for class in Class::all(used.min(view.settings.databases.count)) {
+            let state = self.classes.entry(class).or_default();
             state.before = state.before.max(counts.of(class));
             let own = OwnCount { now: counts.of(class), before: state.before, is_new: view.now < self.new_until };
             let others = view.sources().map(|(member, report)| (member.id, report.history.keys.of(class)));
@@ -184,7 +197,7 @@ impl Audit {
     }
 
     /// Adds the keys of one step, and goes on behind it.
-    fn tally(&mut self, (found, missing): (u64, u64), counts: KeyCounts, cursor: Bytes, now: Moment) {
+    fn tally(&mut self, (found, missing): (u64, u64), counts: &KeyCounts, cursor: Bytes, now: Moment) {
         let Some(check) = &mut self.check else { return };
         (check.found, check.missing, check.step) = (check.found + found, check.missing + missing, Step::Due);
         if cursor != START && check.found + check.missing < KEYS_ENOUGH {
@@ -200,18 +213,19 @@ impl Audit {
 }
 
 impl Replica {
-    /// Returns the counts if a lack of keys would be a fault.
-    fn audited_counts(&self, view: &View) -> Option<KeyCounts> {
-        let is_complete = self.phase.is_whole() && view.members.is_owner(view.id) && !self.eviction.evicts();
-        self.audit.counts.filter(|_| is_complete && view.version >= Version::HISTORIES && Rule::Audit.holds())
+    /// Returns true if a lack of keys would be a fault.
+    fn is_audited(&self, view: &View) -> bool {
+        let may_lack_keys = self.eviction.evicts() && self.audit.has_evicted;
+        let is_complete = self.phase.is_whole() && view.members.is_owner(view.id) && !may_lack_keys;
+        self.audit.counts.is_some() && is_complete && view.version >= Version::HISTORIES && Rule::Audit.holds()
     }
 
     pub(super) fn advance_audit(&mut self, cx: &mut Context) {
-        let Some(counts) = self.audited_counts(cx).filter(|_| self.session.is_established()) else {
+        if !self.is_audited(cx) || !self.session.is_established() {
             self.audit.check = None;
             self.audit.is_stale |= !self.phase.is_whole();
             return self.release_scans(cx);
-        };
+        }
         if self.session.flight().is_some_and(|flight| flight.inquiry.info_at.is_some()) || self.audit.is_stale {
             return;
         }
@@ -228,7 +242,7 @@ impl Replica {
             self.audit.new_until = cx.now + NEW_FOR;
         }
         if self.audit.check.is_none() {
-            self.audit.begin_check_if_due(counts, cx);
+            self.audit.begin_check_if_due(cx);
         }
         match &mut self.audit.check {
             Some(Check { step: step @ Step::Due, witnesses, at, class, cursor, .. }) => {
@@ -237,13 +251,13 @@ impl Replica {
                 cx.send(witnesses[*at], Message::WantSample { id, class: *class, cursor: cursor.clone() });
             }
             Some(Check { step: Step::Proven, class, .. }) if self.session.is_idle() => {
-                let why = match class {
-                    Class::All => "its datastore has under half of the keys that the other replicas have",
-                    Class::WithDeadline => "its datastore has under half of the keys with deadlines: check its clock",
+                let why = match class.has_deadline {
+                    false => "its datastore has under half of the keys that the other replicas have",
+                    true => "its datastore has under half of the keys with deadlines: check its clock",
                 };
                 self.lose_wholeness(why, cx);
                 self.phase.on_shortfall();
-                (self.audit.check, self.audit.scans) = Default::default();
+                (self.audit.check, self.audit.scans, self.audit.classes) = Default::default();
                 cx.counts.shortfalls += 1;
             }
             None if cx.now < self.audit.counts_at => self.release_scans(cx),
@@ -257,11 +271,12 @@ impl Replica {
 
     /// Adds the reads that follow the entries of a batch.
     pub(super) fn plan_inquiry(&mut self, flight: &mut Flight, view: &View) {
-        let gives_keys = self.audited_counts(view).is_some() && self.may_give_keys(view);
+        let gives_keys = self.is_audited(view) && self.may_give_keys(view);
         let is_due = self.audit.counts_at <= view.now || self.audit.is_stale && self.phase.is_whole() || gives_keys;
         if self.audit.counts.is_some() && (is_due || self.samples.needs_counts()) {
             (flight.inquiry.info_at, self.audit.counts_at) = (Some(view.wall_micros), view.now + COUNT_PERIOD);
-            flight.batch.push_words(&[b"INFO", b"keyspace", b"persistence", b"server"]);
+            let words = [&b"INFO"[..], b"keyspace", b"persistence", b"server", b"stats"];
+            flight.batch.push_words(&words[..words.len() - usize::from(!self.eviction.evicts())]);
         }
         if let Some(Check { step: Step::Answered(sample, _), .. }) = &self.audit.check
             && flight.applied.includes(&sample.taken)
@@ -279,11 +294,13 @@ impl Replica {
             let time = value_of(&String::from_utf8_lossy(info), "server_time_usec").and_then(|time| time.parse().ok());
             time.into_iter()
                 .for_each(|time| cx.view.clocks.on_datastore_time(time, (flight.sent_at, asked), cx.view.now));
-            (self.audit.counts, self.audit.is_stale) =
-                (KeyCounts::read(info, cx.settings.databases, &cx.ring.own), false);
+            self.audit.read(info, cx);
+            self.audit.is_stale = false;
             self.archive.on_info(info, self.store.floor());
-            if let Some(counts) = self.audited_counts(cx).filter(|_| self.audit.check.is_none()) {
-                self.audit.begin_check_if_due(counts, cx);
+            if !self.is_audited(cx) {
+                self.audit.check = None;
+            } else if self.audit.check.is_none() {
+                self.audit.begin_check_if_due(cx);
             }
         }
         if let Some(sample) = sample {
@@ -306,6 +323,6 @@ impl Replica {
         let own =
             keys.iter().zip(own).filter(|((key, deadline), _)| is_counted(key, *deadline)).filter_map(|(_, own)| *own);
         let (missing, found): (Vec<i64>, Vec<i64>) = own.partition(|deadline| *deadline == ABSENT);
-        self.audit.tally((found.len() as u64, missing.len() as u64), counts, cursor, view.now);
+        self.audit.tally((found.len() as u64, missing.len() as u64), &counts, cursor, view.now);
     }
 }

@@ -143,7 +143,7 @@ impl Replica {
             &[b"HGET", positions.as_bytes(), written],
             &[b"LRANGE", recorded.as_bytes(), b"1", b"-1"],
             &[b"PEXPIRETIME", positions.as_bytes()],
-            &[b"INFO", b"memory", b"keyspace", b"persistence"],
+            &[b"INFO", b"memory", b"keyspace", b"persistence", b"stats"],
             &[b"CONFIG", b"GET", b"save"],
         ];
         questions.iter().for_each(|words| encode::command(words, &mut cx.out.to_datastore));

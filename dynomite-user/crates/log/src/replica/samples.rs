@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use dynomite_protocol::Database;
 
 use super::Replica;
 use super::flight::Flight;
@@ -12,7 +13,7 @@ use crate::effect::{Kind, integer};
 use crate::key_counts::Class;
 use crate::message::{Message, Sample};
 use crate::position::{NodeId, Vector};
-use crate::scan::Scan;
+use crate::scan::{START, Scan};
 use crate::view::View;
 
 /// The number of keys that one step asks for in each database, and that its answer has at most.
@@ -64,7 +65,10 @@ impl Replica {
     pub(super) fn plan_lookups(&mut self, flight: &mut Flight, view: &View) -> Vec<Lookup> {
         let mut lookups = std::mem::take(&mut self.samples.0);
         lookups.retain(|_| self.phase.is_whole());
-        for Lookup { cursor, step, .. } in &mut lookups {
+        for Lookup { class, cursor, step, .. } in &mut lookups {
+            if let Some(database) = Database::new(class.database).filter(|_| *cursor == START) {
+                *cursor = Scan::start_of(database);
+            }
             match step {
                 Step::Listed(keys) => push_deadlines(keys.iter(), &mut flight.batch, view),
                 _ => *step = Step::Scanning(Scan::push(cursor, STEP, view.settings.databases, &mut flight.batch)),
@@ -86,13 +90,13 @@ impl Replica {
             Step::Scanning(scan) => {
                 let Some((cursor, mut keys)) = scan.read(replies) else { return };
                 keys.retain(|key| cx.is_in_range(key));
-                keys.truncate(if class == Class::All { KEYS_MAX } else { usize::MAX });
+                keys.truncate(if class.has_deadline { usize::MAX } else { KEYS_MAX });
                 self.samples.0.push(Lookup { to, id, class, cursor, step: Step::Listed(keys) });
             }
             Step::Listed(keys) => {
                 let deadlines: Vec<Option<i64>> = keys.iter().map(|_| integer(replies.take_one())).collect();
                 let changed = self.keys_changed_since(&flight.applied);
-                let lowest = if class == Class::All { -1 } else { 0 };
+                let lowest = if class.has_deadline { 0 } else { -1 };
                 let sampled = |(key, deadline): (Bytes, Option<i64>)| {
                     let deadline = deadline.filter(|deadline| *deadline >= lowest)?;
                     self.is_comparable(&key, changed.as_ref()?, cx).then(|| (key, u64::try_from(deadline).ok()))
