@@ -175,6 +175,17 @@ fn a_process_that_starts_with_a_wrong_clock_is_never_ready() {
 }
 
 #[test]
+fn a_jump_in_the_first_second_of_a_cluster_frees_no_lock() {
+    let mut world = World::new(fastrand::Rng::with_seed(1), &[3]);
+    assert_eq!(ask(&mut world, 0, 0, &format!("{QUORUM};SET lock first EX 600")), "+OK\r\n+OK\r\n");
+    let leader = world.leader().unwrap();
+    world.nodes[leader].jump = YEAR;
+    for _ in 0..8 {
+        assert_eq!(ask(&mut world, 0, 0, "SET lock second NX EX 600"), "$-1\r\n");
+    }
+}
+
+#[test]
 fn clocks_that_all_jump_and_a_replica_that_nobody_can_replace_go_on_serving() {
     let mut world = cluster(&[2, 1], false);
     world.nodes.iter_mut().for_each(|node| node.jump = 3_600_000);

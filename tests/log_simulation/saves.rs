@@ -3,6 +3,7 @@
 use dynomite_log::rules::Rule;
 
 use crate::datastore::Datastore;
+use crate::faults::YEAR;
 use crate::histories::{QUORUM, cluster, isolate, overflow, status, values, with_and_without};
 use crate::shards::{HALF, ask, keys, start};
 use crate::world::World;
@@ -210,4 +211,18 @@ fn damage_is_reported_as_a_loss_only_if_all_logs_have_it() {
         restart(&mut world, saves, true);
         assert_eq!((values(&mut world, "n") == ["4"; 3], has_loss(&world)), (damaged == 1, vec![damaged == 3; 3]));
     }
+}
+
+#[test]
+fn a_file_that_was_saved_while_the_clock_was_ahead_is_reported_if_it_is_the_only_one() {
+    let mut world = saving_cluster();
+    let mut saves: Vec<_> = (0..3).map(|_| Datastore::new(1)).collect();
+    ask(&mut world, 0, 0, "SET timed 1 EX 600;SET kept 1");
+    world.nodes[0].jump = YEAR;
+    world.run(100);
+    saves[0] = save(&mut world, 0);
+    world.nodes[0].jump = 0;
+    keys(&mut world);
+    restart(&mut world, saves, true);
+    assert_eq!(has_loss(&world), [values(&mut world, "timed") != ["1"; 3]; 3]);
 }

@@ -31,6 +31,9 @@ const DATASTORE_MICROS_MIN: i64 = 1_000_000;
 /// The host's clock has not jumped if it has moved by less against the monotonic clock.
 const STEP_MICROS: u64 = 100_000;
 
+/// The replicas have samples so long after they have met, unless one of them has an earlier release.
+const SAMPLING_TIME: Duration = Duration::from_secs(3);
+
 /// The times in a report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reading {
@@ -72,6 +75,8 @@ pub struct Clocks {
     /// A majority of the replicas has no earlier clock than the first sample, and one has no later clock than the second.
     majority: Option<(Sample, Sample)>,
     verdict: Verdict,
+    /// Until then a jump of this clock waits for the first samples.
+    doubted_until: Moment,
     /// The last second that the clock has shown while it was ahead. The datastore may have expired all keys up to that time.
     ahead_until: u64,
 }
@@ -91,7 +96,10 @@ impl Clocks {
     /// Returns true if the clock has become wrong or right.
     #[inline]
     pub fn set_time(&mut self, now: Moment, wall_micros: u64) -> bool {
-        self.own = epoch(wall_micros, now);
+        let before = std::mem::replace(&mut self.own, epoch(wall_micros, now));
+        if before != 0 && before.abs_diff(self.own) > WRONG_MICROS.cast_unsigned() {
+            self.doubted_until = now + SAMPLING_TIME;
+        }
         let has_changed = self.judge();
         if self.verdict == Verdict::Ahead {
             self.see_ahead_until(wall_micros / 1_000_000);
@@ -154,6 +162,11 @@ impl Clocks {
 
     pub fn is_wrong(&self) -> bool {
         self.verdict != Verdict::Right
+    }
+
+    /// Returns true if the clock has jumped, and no majority can say yet whether it is right now.
+    pub fn is_doubted(&self, now: Moment) -> bool {
+        now < self.doubted_until && self.majority.is_none() && Rule::WrongClock.holds()
     }
 
     pub fn ahead_until(&self) -> u64 {

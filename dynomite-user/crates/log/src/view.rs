@@ -70,7 +70,9 @@ impl View {
     /// Returns true if this node's clock is wrong, and a replica of its datacenter has a right one. Its calls then wait for that
     /// replica, because this datastore would give keys wrong deadlines, and find them expired too early or too late.
     pub fn defers_to_clock(&self) -> bool {
+        let may_be_outvoted = || self.members.group().count() > 1 && self.members.replicas().count() > 2;
         self.clocks.is_wrong() && self.members.group().any(|id| self.clocks.is_right(id))
+            || self.clocks.is_doubted(self.now) && may_be_outvoted()
     }
 
     #[inline]

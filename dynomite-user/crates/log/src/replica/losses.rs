@@ -28,6 +28,9 @@ impl Replica {
         let lacks_keys = survey.marker.as_ref().is_some_and(|marker| !marker.is_whole);
         if entries > 0 || lacks_keys {
             self.report_loss(entries.max(1), "no datastore has them, and the logs have dropped them", cx);
+        } else if cx.clocks.was_ahead(cx.wall_micros) {
+            cx.view.clocks.forget_was_ahead();
+            self.report_loss(1, "the best datastore has expired keys too early while its clock was ahead", cx);
         } else if self.archive.has_damage() {
             self.report_loss(1, "a file of the log is damaged, and may have had writes that no datastore has", cx);
         }
