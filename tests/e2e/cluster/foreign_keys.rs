@@ -75,7 +75,9 @@ fn strict_script_keys_refuses_exactly_the_keys_of_other_owners() {
 
 #[test]
 fn cleanup_deletes_only_what_the_owner_has() {
-    for (shape, has_log) in [(Shape::log(1, 2, 2), true), (Shape::redis(1, 2, 2), false)] {
+    let (other_value, other_deadline) = (&["of the owner"][..], &["of the script", "EX", "900"][..]);
+    for (has_log, of_owner) in [(true, other_value), (true, other_deadline), (false, other_value)] {
+        let shape = if has_log { Shape::log(1, 2, 2) } else { Shape::redis(1, 2, 2) };
         let Some(cluster) = Cluster::start(at_quorum(shape)) else { return };
         if has_log {
             cluster.until_led();
@@ -86,7 +88,8 @@ fn cleanup_deletes_only_what_the_owner_has() {
             let script = "return redis.call('SET', ARGV[1], 'of the script')";
             assert_eq!(client.call(["EVAL", script, "1", &declared, key]), Value::ok());
         }
-        assert_eq!(client.call(["MSET", &keys[0], "of the script", &keys[1], "of the owner"]), Value::ok());
+        assert_eq!(client.call(["SET", &keys[0], "of the script"]), Value::ok());
+        assert_eq!(client.call([&["SET", &keys[1]], of_owner].concat()), Value::ok());
         let mut datastores = cluster.datastores();
         until("the rack has the writes", || {
             [0, 1].map(|at| datastores[at].ask("DBSIZE").integer()) == [Some(3), Some(2)]

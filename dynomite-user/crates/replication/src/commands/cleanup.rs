@@ -164,14 +164,14 @@ fn existing<'a>(owner: &mut Conversation, names: &[&'a [u8]]) -> io::Result<Vec<
     Ok(names.iter().zip(replies).filter(|(_, reply)| reply == b":1\r\n").map(|(name, _)| *name).collect())
 }
 
-/// Compares one key at a time, because each may be large.
+/// Compares the value and the deadline of one key at a time, because each may be large.
 fn equal<'a>(own: &mut Conversation, owner: &mut Conversation, names: Vec<&'a [u8]>) -> io::Result<Vec<&'a [u8]>> {
     let mut equal = Vec::new();
     for name in names {
         let (database, key) = Database::of_name(name);
-        let dump = |at: &mut Conversation| at.send(&[&b"DUMP"[..], key]).and_then(|()| at.receive_frame());
+        let dump = |at: &mut Conversation| at.ask_many(&[vec![&b"DUMP"[..], key], vec![b"PEXPIRETIME", key]]);
         let ours = own.within(database, dump)?;
-        if ours.starts_with(b"$") && ours == owner.within(database, dump)? {
+        if ours[0].starts_with(b"$") && ours == owner.within(database, dump)? {
             equal.push(name);
         }
     }
