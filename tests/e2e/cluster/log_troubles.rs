@@ -91,6 +91,26 @@ fn an_empty_node_that_has_served_alone_gives_the_cluster_its_keys() {
 }
 
 #[test]
+fn a_client_of_such_a_node_finds_its_key_at_every_moment() {
+    let sets: Vec<String> = (0..2000).map(|key| format!("SET k{key} v")).collect();
+    let lines: Vec<&str> = sets.iter().map(String::as_str).chain(["SET n 100"]).collect();
+    let Some((cluster, _directory)) = write_alone_and_meet(Shape::log(1, 3, 1), &lines) else { return };
+    let (node, mut last) = (&cluster.members[2].node, 100);
+    let mut client = node.client();
+    until("the node has joined the log", || {
+        for _ in 0..20 {
+            // A request fails if the change takes over four seconds.
+            let Some(count) = client.ask("INCR n").integer() else { continue };
+            assert!(std::mem::replace(&mut last, count) < count);
+        }
+        node.log().contains("has got all keys")
+    });
+    cluster.until_led();
+    cluster.until_equal();
+    assert_eq!(cluster.datastores()[0].ask("GET n").text(), last.to_string());
+}
+
+#[test]
 fn a_key_that_both_sides_have_written_waits_for_the_operator() {
     let Some((cluster, _directory)) = write_alone_and_meet(Shape::log(1, 3, 1), &["MSET old 2 new 2"]) else { return };
     until_unready(&cluster, "its datastore has other keys");

@@ -34,6 +34,8 @@ pub struct FenceState {
     pub unknown_since: Option<Moment>,
     /// Since when the node chooses how it replicates, or enters or leaves the log: see `mode`.
     pub mode_since: Option<Moment>,
+    /// Since when the node gives its cluster the keys that it has written alone. The cluster lacks them until then.
+    pub merging_since: Option<Moment>,
     /// This node joins the only rack, or has left a rack whose other nodes have its range now. Its ring is not that of the members.
     pub is_outside: bool,
     /// The members refuse this node: see `identity`.
@@ -61,6 +63,9 @@ impl FenceState {
         }
         if let Some(since) = self.mode_since {
             return Some((since + WAIT_MAX, MODE_UNKNOWN));
+        }
+        if let Some(since) = self.merging_since {
+            return Some((since + WAIT_MAX, "the node gives its cluster the keys that it has written alone"));
         }
         if self.is_outside && !state.is_complete() {
             return Some((Moment(0), "the node is no member of the ring"));
@@ -123,7 +128,7 @@ impl Fence {
     pub fn change<T>(&self, change: impl FnOnce(&mut FenceState) -> T) -> T {
         let mut state = self.state();
         let result = change(&mut state);
-        let is_on = state.unknown_since.or(state.mode_since).is_some()
+        let is_on = state.unknown_since.or(state.mode_since).or(state.merging_since).is_some()
             || state.is_outside
             || state.is_excluded
             || state.is_removed

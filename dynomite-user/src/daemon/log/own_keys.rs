@@ -3,6 +3,8 @@
 //! The writer takes these keys for foreign, leaves the datastore alone, and passes calls to other replicas. So each key is
 //! restored through the log as a client would do it, and then the datastore is rebuilt. No order is known between a key's value
 //! here and another one in the cluster. If there is such a key, nothing is deleted, and an operator decides.
+//!
+//! Clients wait meanwhile. Otherwise their next write would find no key in the cluster, and would create another value.
 
 use std::io;
 use std::sync::Arc;
@@ -51,15 +53,22 @@ struct Dumped {
 /// Returns at once. The merge begins when a writer has found the keys.
 pub fn merge(cluster: Arc<Cluster>, view: LogView) {
     view.merges_keys.store(true, Ordering::Relaxed);
-    let mut merge = Merge { cluster, view: view.clone(), calls: 0, conflicts: 0 };
+    cluster.shared().fence.change(|fence| fence.merging_since = Some(cluster.now()));
+    let mut merge = Merge { cluster: cluster.clone(), view: view.clone(), calls: 0, conflicts: 0 };
     let run = move || {
         merge.run();
+        admit_clients(&merge.cluster);
         merge.view.merges_keys.store(false, Ordering::Relaxed);
     };
     if let Err(error) = std::thread::Builder::new().name("own-keys".to_owned()).spawn(run) {
         tracing::warn!("the keys that this node has written alone are not merged: {error}");
+        admit_clients(&cluster);
         view.merges_keys.store(false, Ordering::Relaxed);
     }
+}
+
+fn admit_clients(cluster: &Cluster) {
+    cluster.shared().fence.change(|fence| fence.merging_since = None);
 }
 
 impl Merge {
@@ -85,6 +94,7 @@ impl Merge {
                 return;
             }
         }
+        admit_clients(&self.cluster);
         if self.conflicts > 0 {
             return tracing::error!(
                 "the cluster has got the keys that this node has written alone, except {} for which it has other values; \
