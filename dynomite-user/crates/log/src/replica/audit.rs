@@ -270,8 +270,8 @@ impl Replica {
     }
 
     /// Adds the reads that follow the entries of a batch.
-    pub(super) fn plan_inquiry(&mut self, flight: &mut Flight, view: &View) {
-        let gives_keys = self.is_audited(view) && self.may_give_keys(view);
+    pub(super) fn plan_inquiry(&mut self, flight: &mut Flight, may_write: bool, view: &View) {
+        let gives_keys = self.is_audited(view) && self.gives_keys(flight, may_write, view);
         let is_due = self.audit.counts_at <= view.now || self.audit.is_stale && self.phase.is_whole() || gives_keys;
         if self.audit.counts.is_some() && (is_due || self.samples.needs_counts()) {
             (flight.inquiry.info_at, self.audit.counts_at) = (Some(view.wall_micros), view.now + COUNT_PERIOD);

@@ -64,7 +64,10 @@ impl Replica {
             flight.push_insertions();
             flight.batch.end_effects();
         }
-        self.plan_inquiry(&mut flight, cx);
+        // An image would spread the absence of a key that a wrong clock has expired.
+        let may_write = self.phase.is_whole() && !self.session.is_refused() && !self.listing.is_needed();
+        let may_write = may_write && !cx.defers_to_clock() && !self.audit.is_blocking();
+        self.plan_inquiry(&mut flight, may_write, cx);
         self.plan_readings(&mut flight, cx);
         self.plan_search(&mut flight, jobs, cx);
         let is_due = self.pace.idle_for(cx.now) >= IDLE_PERIOD
@@ -72,10 +75,7 @@ impl Replica {
         let is_sent = flight.batch.count() > 0 || is_due;
         self.plan_policy(&mut flight, is_sent || !jobs.is_empty(), cx);
         let has_bare_libraries = self.libraries.plan(&mut flight);
-        let may_write = self.phase.is_whole() && !self.session.is_refused() && !self.listing.is_needed();
-        // An image would spread the absence of a key that a wrong clock has expired.
-        let may_write = may_write && !cx.defers_to_clock();
-        if may_write && !self.audit.is_blocking() && !self.plan_images(&mut flight, cx) && !has_bare_libraries {
+        if may_write && !self.plan_images(&mut flight, cx) && !has_bare_libraries {
             self.plan_jobs(&mut flight, jobs, cx);
         }
         self.plan_listing(&mut flight, cx);
@@ -106,7 +106,7 @@ impl Replica {
             return;
         }
         let mut flight = Flight { write_error: self.session.write_error(cx.now).cloned(), ..self.begin_flight(cx) };
-        self.plan_inquiry(&mut flight, cx);
+        self.plan_inquiry(&mut flight, false, cx);
         self.plan_readings(&mut flight, cx);
         self.plan_search(&mut flight, jobs, cx);
         self.plan_jobs(&mut flight, jobs, cx);

@@ -319,21 +319,24 @@ impl Replica {
         }
     }
 
-    /// Returns true if the next batch may read values for other replicas.
-    pub(super) fn may_give_keys(&self, view: &View) -> bool {
-        let has_want = self.copying.questions.iter().any(|(_, question, _)| matches!(question, Message::Want { .. }));
-        !self.audit.doubts_absence() && (has_want || self.due_images(view).next().is_some())
+    /// Returns the position of the first question that the datastore can answer behind these entries.
+    fn next_question(&self, applied: &Vector) -> Option<usize> {
+        let reached = (!self.copying.questions.is_empty() && self.phase.is_whole()).then(|| self.reached(applied))?;
+        self.copying.questions.iter().position(|(_, question, _)| match question {
+            Message::Want { after, .. } => reached.includes(after) && !self.audit.doubts_absence(),
+            // A datastore that has restarted lacks keys of the entries that this replica has reported.
+            _ => reached.includes(self.streams.known()),
+        })
+    }
+
+    /// Returns true if a batch is about to read values for other replicas. `may_write`: it can make an entry of images.
+    pub(super) fn gives_keys(&self, flight: &Flight, may_write: bool, view: &View) -> bool {
+        self.next_question(&flight.applied).is_some() || may_write && self.due_images(view).next().is_some()
     }
 
     pub(super) fn plan_readings(&mut self, flight: &mut Flight, cx: &mut Context) {
         self.copying.questions.retain(|(.., at)| cx.now.since(*at) < ANSWER_TIMEOUT);
-        let reached = self.reached(&flight.applied);
-        let is_ready = |(_, question, _): &(NodeId, Message, Moment)| match question {
-            Message::Want { after, .. } => reached.includes(after) && !self.audit.doubts_absence(),
-            // A datastore that has restarted lacks keys of the entries that this replica has reported.
-            _ => reached.includes(self.streams.known()),
-        };
-        while let Some(at) = self.copying.questions.iter().position(is_ready).filter(|_| self.phase.is_whole()) {
+        while let Some(at) = self.next_question(&flight.applied) {
             match self.copying.questions.remove(at) {
                 Some((to, Message::Want { id, keys, .. }, _)) => {
                     self.eviction.without_touching(flight, |flight| {

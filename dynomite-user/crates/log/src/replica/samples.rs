@@ -66,13 +66,13 @@ impl Replica {
         let mut lookups = std::mem::take(&mut self.samples.0);
         lookups.retain(|_| self.phase.is_whole());
         for Lookup { class, cursor, step, .. } in &mut lookups {
-            if let Some(database) = Database::new(class.database).filter(|_| *cursor == START) {
-                *cursor = Scan::start_of(database);
+            if let Step::Listed(keys) = step {
+                push_deadlines(keys.iter(), &mut flight.batch, view);
+                continue;
             }
-            match step {
-                Step::Listed(keys) => push_deadlines(keys.iter(), &mut flight.batch, view),
-                _ => *step = Step::Scanning(Scan::push(cursor, STEP, view.settings.databases, &mut flight.batch)),
-            }
+            let start = Database::new(class.database).filter(|_| *cursor == START).map(Scan::start_of);
+            let from = start.as_ref().unwrap_or(cursor);
+            *step = Step::Scanning(Scan::push(from, STEP, view.settings.databases, &mut flight.batch));
         }
         lookups
     }
