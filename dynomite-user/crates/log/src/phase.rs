@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashSet};
 use bytes::Bytes;
 use dynomite_base::Moment;
 
-use crate::marker::Marker;
+use crate::marker::{Executed, Marker};
 use crate::message::Content;
 use crate::position::{NodeId, Vector};
 use crate::rules::invariant;
@@ -78,6 +78,8 @@ pub struct Survey {
     pub is_newcomer: bool,
     /// The entries that the keys may contain although the marker is gone.
     pub unmarked: Vector,
+    /// The last decision that they may contain before its commit.
+    pub unmarked_decision: Option<Executed>,
     /// The datastore has lost keys, and those that it still has are right. `keys` is 0, so that a rebuild deletes none of them.
     pub is_short: bool,
     pub since: Moment,

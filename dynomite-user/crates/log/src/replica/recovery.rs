@@ -207,18 +207,21 @@ impl Replica {
             self.stream = OwnStream::inherit(stream, self.streams.known().get(stream).max(self.applied.get(stream)));
         }
         let last_keys = last_batch(Value::of(written).text().unwrap_or_default(), Value::of(recorded).list());
+        let executed = self.speculation.executed().or(self.phase.survey().unmarked_decision);
         self.locate(marker.as_ref(), last_keys.as_ref(), cx);
         let keys = sizes.iter().copied().filter_map(integer).fold(0, i64::saturating_add) as u64;
         let is_newcomer = self.markers.has_only_others();
         self.identity.on_survey(marker.as_ref(), keys > 0 && !is_newcomer);
         // A replay onto keys that have only lost their marker would repeat writes.
-        let unmarked = if marker.is_none() && keys > 0 { self.streams.known().clone() } else { Vector::default() };
+        let (unmarked, unmarked_decision) =
+            if marker.is_none() && keys > 0 { (self.streams.known().clone(), executed) } else { Default::default() };
         self.phase.set_survey(Survey {
             marker,
             last_keys,
             keys,
             is_newcomer,
             unmarked,
+            unmarked_decision,
             is_short: false,
             since: cx.now,
         });

@@ -308,25 +308,27 @@ impl Replica {
     fn become_source(&mut self, given_up: Vector, unheard: Vec<NodeId>, cx: &mut Context) {
         invariant!(self.phase.is_without_source(), "a datastore that is being rebuilt is no source");
         let survey = self.phase.survey();
-        let mut floor = survey.unmarked.clone();
-        if let Some(marker) = &survey.marker {
-            // A former leader's datastore also has its last decisions, which other logs would deliver again.
-            floor.join(&marker.applied);
-            if let Some(last) = marker.executed {
-                let is_void =
-                    |number: &u64| self.store.get(last.stream, *number).is_some_and(|one| !last.includes(one));
-                let first_void = (marker.applied.get(last.stream) + 1..=last.number).find(is_void);
-                floor.raise(last.stream, first_void.map_or(last.number, |number| number - 1));
-            }
+        let (mut had, executed) = match &survey.marker {
+            Some(marker) => (marker.applied.clone(), marker.executed),
+            None => (survey.unmarked.clone(), survey.unmarked_decision),
+        };
+        // A former leader's datastore also has its last decisions, which other logs would deliver again.
+        if let Some(last) = executed {
+            let is_void = |number: &u64| self.store.get(last.stream, *number).is_some_and(|one| !last.includes(one));
+            let first_void = (had.get(last.stream) + 1..=last.number).find(is_void);
+            had.raise(last.stream, first_void.map_or(last.number, |number| number - 1));
         }
         if self.store.floor().get(GENERATION) > 0 {
-            floor.set(GENERATION, 0);
+            had.set(GENERATION, 0);
         }
+        // The log keeps the entries that it has, because concurrent ones are merged by their stamps.
+        let mut floor = had.filtered(|origin, last| last > self.store.logged().get(origin));
         floor.join(&given_up);
         // An entry that no log has stands for these keys. So every other replica sees that it needs a rebuild.
         floor.set(Origin::random(&mut cx.random), 1);
         self.skip_to(&floor, cx);
         self.applied.join(&floor);
+        self.applied.join(&had);
         self.identity.set_unlogged(None);
         cx.calls.on_void_kept(cx.now);
         self.found(unheard, cx);
