@@ -54,7 +54,7 @@ impl Replica {
                 for effect in written.filter(|_| self.phase.is_rebuilding()) {
                     self.dirty.mark_for_rebuild(&effect.key, cx.now);
                 }
-            } else if !entry.effects.is_empty() && !self.speculation.includes(&entry) {
+            } else if self.lacks_effects_of(&entry) {
                 let has_flush = || entry.effects().any(|effect| effect.head.kind == Kind::Flush);
                 let needs_keys = !cx.is_alone || !entry.seen.includes(self.store.floor());
                 if needs_keys && has_flush() && !self.knows_keys(flight) {

@@ -102,7 +102,13 @@ impl Replica {
 
     /// Between two attempts to write, a datastore that refuses writes serves the reads.
     fn send_reads(&mut self, jobs: &mut VecDeque<Job>, cx: &mut Context) {
-        if !self.session.is_idle() || !self.is_read_only(cx) || self.phase.stop() != Stop::Running {
+        if !self.session.is_idle() || !self.phase.is_whole() || self.phase.stop() != Stop::Running {
+            return;
+        }
+        while let Some(entry) = self.store.next(&self.applied).filter(|entry| !self.lacks_effects_of(entry)) {
+            self.applied.set(entry.origin, entry.number);
+        }
+        if !self.is_read_only(cx) {
             return;
         }
         let mut flight = Flight { write_error: self.session.write_error(cx.now).cloned(), ..self.begin_flight(cx) };

@@ -124,13 +124,11 @@ impl Running {
 impl Replica {
     /// Returns true if the datastore has all decisions, so that the leader may execute the next one.
     pub(super) fn may_decide(&self, flight: &Flight) -> bool {
-        let is_executed =
-            |entry: &Arc<crate::entry::Entry>| entry.effects.is_empty() || self.speculation.includes(entry);
         self.election.is_established(&self.store)
             && flight.applied.get(self.election.base().stream) == self.election.committed(&self.store)
             && !flight.applies_decisions
             && (flight.write_error.is_none() || self.next_write().is_none())
-            && self.election.proposed().iter().all(is_executed)
+            && self.election.proposed().iter().all(|entry| !self.lacks_effects_of(entry))
             && !self.dirty.has_tainted()
     }
 

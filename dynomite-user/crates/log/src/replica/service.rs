@@ -63,7 +63,12 @@ impl Replica {
 
     /// Returns the first entry with effects that the datastore lacks.
     pub(super) fn next_write(&self) -> Option<&Arc<Entry>> {
-        self.store.beyond(&self.applied).find(|entry| !entry.effects.is_empty() && !self.speculation.includes(entry))
+        self.store.beyond(&self.applied).find(|entry| self.lacks_effects_of(entry))
+    }
+
+    /// Returns false for an entry that counts as applied without a command.
+    pub(super) fn lacks_effects_of(&self, entry: &Entry) -> bool {
+        !entry.effects.is_empty() && !self.speculation.includes(entry)
     }
 
     /// Returns true if the datastore serves reads, and its error for writes is the best reply that a client can get.
