@@ -20,6 +20,8 @@ use crate::view::View;
 pub struct Held {
     /// The last decision that the datastore had executed.
     decision: Option<Executed>,
+    /// It is known to be committed. A short log may drop it before the other datacenters have reported it.
+    is_committed: bool,
     /// For a read: a majority must confirm this round, or another leader may have decided something newer.
     round: Option<(Term, u64)>,
     is_awaited_everywhere: bool,
@@ -56,6 +58,7 @@ impl Replica {
         for (running, replies) in flight.jobs.iter().zip(answers) {
             self.held.push_back(Held {
                 decision: self.open_decision(),
+                is_committed: false,
                 round,
                 is_awaited_everywhere: running.is_awaited_everywhere(),
                 is_repeated_write: running.is_repeated_write(),
@@ -82,6 +85,7 @@ impl Replica {
                 let release = Release::Message(to, message);
                 self.held.push_back(Held {
                     decision,
+                    is_committed: false,
                     round: None,
                     is_awaited_everywhere: false,
                     is_repeated_write: false,
@@ -131,8 +135,9 @@ impl Replica {
 
     pub(super) fn release_held(&mut self, cx: &mut Context) {
         for _ in 0..self.held.len() {
-            let Some(held) = self.held.pop_front() else { break };
-            let mut fate = held.decision.map_or(Fate::Committed, |decision| self.fate(decision));
+            let Some(mut held) = self.held.pop_front() else { break };
+            let mut fate = held.decision.filter(|_| !held.is_committed).map_or(Fate::Committed, |one| self.fate(one));
+            held.is_committed = fate == Fate::Committed;
             match held.round {
                 Some((term, _)) if self.election.led_term() != Some(term) => fate = Fate::Void,
                 Some((_, round)) if fate == Fate::Committed && !self.election.has_confirmed(round) => fate = Fate::Open,
