@@ -21,15 +21,10 @@ const LOOKS: usize = 6;
 /// A write gets one more look for so many bytes.
 const BYTES_A_LOOK: usize = 8 << 20;
 
-struct State {
-    thread: Thread,
-    /// While the files are written: the output that waits for them, and the looks that are left.
-    writing: Option<(Output, usize)>,
-    /// Counts the threads that were given up.
-    shift: u64,
-}
-
-type Shared = Arc<Mutex<Option<State>>>;
+/// `None`: the writer has ended.
+type Shared = Arc<Mutex<Option<Thread>>>;
+/// While a thread writes the files: the output that waits for them, and the looks that are left. Whoever takes it goes on.
+type Writing = Arc<Mutex<Option<(Output, usize)>>>;
 
 /// A node whose writer has broken an invariant must not go on to serve reads, also in a build that unwinds.
 pub fn or_abort<T>(work: impl FnOnce() -> T) -> T {
@@ -39,62 +34,51 @@ pub fn or_abort<T>(work: impl FnOnce() -> T) -> T {
 /// Runs the writer until it ends.
 pub fn run(thread: Thread) -> Option<Prepared> {
     let period = if thread.options.directory.is_some() { PERIOD } else { Duration::MAX };
-    let shared = Arc::new(Mutex::new(Some(State { thread, writing: None, shift: 0 })));
-    let (sender, ended) = channel();
-    spawn(&shared, 0, &sender);
+    let (shared, (sender, ended)) = (Arc::new(Mutex::new(Some(thread))), channel());
+    let mut writing = spawn(&shared, &sender);
     loop {
         match ended.recv_timeout(period) {
-            Err(RecvTimeoutError::Timeout) => {
-                look(&shared).into_iter().for_each(|shift| spawn(&shared, shift, &sender))
-            }
+            Err(RecvTimeoutError::Timeout) => {}
             result => return result.ok().flatten(),
+        }
+        let overdue = lock(&writing).take_if(|(_, looks)| std::mem::replace(looks, looks.saturating_sub(1)) <= 1);
+        if let Some((output, _)) = overdue {
+            lock(&shared).as_mut()?.fail(&io::Error::other("its disk does not answer"), output);
+            writing = spawn(&shared, &sender);
         }
     }
 }
 
-fn spawn(shared: &Shared, shift: u64, ended: &Sender<Option<Prepared>>) {
-    let (shared, ended) = (shared.clone(), ended.clone());
-    let work = move || or_abort(|| serve(&shared, shift, &ended));
+fn spawn(shared: &Shared, ended: &Sender<Option<Prepared>>) -> Writing {
+    let (shared, ended, writing) = (shared.clone(), ended.clone(), Writing::default());
+    let own = writing.clone();
+    let work = move || or_abort(|| serve(&shared, &own, &ended));
     std::thread::Builder::new().name("log".to_owned()).spawn(work).expect("the thread of the log can be started");
-}
-
-/// Returns the number of the next thread if the present one is given up.
-fn look(shared: &Shared) -> Option<u64> {
-    let mut guard = shared.try_lock().ok()?;
-    let State { thread, writing, shift } = guard.as_mut()?;
-    writing.as_mut()?.1 -= 1;
-    let (output, _) = writing.take_if(|(_, looks)| *looks == 0)?;
-    thread.look_at_clock();
-    thread.fail(&io::Error::other("its disk does not answer"), output);
-    *shift += 1;
-    Some(*shift)
+    writing
 }
 
 fn size_of_change((_, change): &(u64, FileChange)) -> usize {
     if let FileChange::Append(records) = change { records.len() } else { 0 }
 }
 
-fn serve(shared: &Shared, shift: u64, ended: &Sender<Option<Prepared>>) {
+/// Returns when the writer has ended, or when this thread is given up.
+fn serve(shared: &Shared, writing: &Writing, ended: &Sender<Option<Prepared>>) -> Option<()> {
     let (mut guard, mut events, mut has_more) = (lock(shared), mio::Events::with_capacity(256), true);
-    while let Some(state) = guard.as_mut() {
-        let mut output = state.thread.advance(&mut events, has_more);
-        let mut written = Ok(());
-        if let Some(mut files) = state.thread.files.take_if(|_| !output.files.is_empty()) {
+    loop {
+        let (mut output, mut written) = (guard.as_mut()?.advance(&mut events, has_more), Ok(()));
+        if let Some(mut files) = guard.as_mut()?.files.take_if(|_| !output.files.is_empty()) {
             let changes = std::mem::take(&mut output.files);
-            state.writing = Some((output, LOOKS + changes.iter().map(size_of_change).sum::<usize>() / BYTES_A_LOOK));
+            *lock(writing) = Some((output, LOOKS + changes.iter().map(size_of_change).sum::<usize>() / BYTES_A_LOOK));
             drop(guard);
             written = files.apply(changes);
+            output = lock(writing).take()?.0;
             guard = lock(shared);
-            let Some(state) = guard.as_mut().filter(|state| state.shift == shift) else { return drop(guard) };
-            (state.thread.files, output) =
-                (Some(files), state.writing.take().map(|(output, _)| output).unwrap_or_default());
+            guard.as_mut()?.files = Some(files);
         }
-        match guard.as_mut().map(|state| state.thread.finish_step(written, output)) {
-            Some(Step::Next { has_more: more }) => has_more = more,
-            step => {
-                let thread = guard.take().map(|state| state.thread);
-                let _ = ended.send(thread.filter(|_| matches!(step, Some(Step::LogEnds))).and_then(Thread::end));
-            }
-        }
+        has_more = match guard.as_mut()?.finish_step(written, output) {
+            Step::Next { has_more } => has_more,
+            Step::LogEnds => return ended.send(guard.take()?.end()).ok(),
+            Step::NodeStops => return ended.send(guard.take().and(None)).ok(),
+        };
     }
 }
