@@ -205,9 +205,9 @@ fn a_flush_while_the_node_is_away_is_noticed_although_most_keys_are_newer() {
         write(&mut world, "old", 100, "");
         world.run(1500);
         if is_cut {
-            isolate(&mut world, 2)
+            isolate(&mut world, 2);
         } else {
-            world.kill(2, true)
+            world.kill(2, true);
         }
         world.flush_datastore(2, Some(0));
         write(&mut world, "new", 150, "");

@@ -49,7 +49,7 @@ enum Stage {
     Closed,
 }
 
-/// What follows one round of the loop.
+/// The result of one round of the loop.
 #[derive(Clone, Copy)]
 enum Step {
     /// `has_more`: the next round has work without an event.

@@ -233,7 +233,7 @@ impl<'a> Model<'a> {
             let unseen_removals =
                 steps.iter().enumerate().filter(is_unseen_removal).map(|(number, _)| 1 << number).sum();
             let may_be_replaced = steps.iter().any(replaces);
-            steps[at] = Step { before, replaced_by, unseen_removals, may_be_replaced, ..steps[at] };
+            steps[at] = Step { before, may_be_replaced, replaced_by, unseen_removals, ..steps[at] };
         }
         steps
     }

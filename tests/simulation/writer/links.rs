@@ -83,7 +83,7 @@ impl Links {
         let Some(Link { peer: Some(peer), inbox, .. }) = self.links.get_mut(&conn) else { return };
         writer.on_bytes(*peer);
         while let Some((envelope, len)) = Envelope::decode(inbox).expect("a message") {
-            writer.on_message(*peer, envelope);
+            writer.on_message(*peer, envelope).expect("a valid message");
             inbox.drain(..len);
         }
     }

@@ -191,16 +191,12 @@ impl Effect {
             Kind::HashPut | Kind::HashAdd => Some((2, 2, 0)),
             Kind::SortedPut => Some((2, 2, 1)),
             Kind::HashDelete | Kind::SetMember | Kind::SortedDelete => Some((2, 1, 0)),
-            Kind::Other => {
-                let is_option = |word: &&[u8]| forms::is_any(word, &["nx", "xx", "gt", "lt", "ch", "incr"]);
-                let options = || Arguments::of(&self.command).skip(2).take_while(is_option).count();
-                match Arguments::of(&self.command).next().and_then(find)?.name {
-                    "hincrbyfloat" | "setbit" => Some((2, 2, 0)),
-                    "zincrby" | "zadd" => Some((2 + options(), 2, 1)),
-                    "geoadd" => Some((2 + options(), 3, 2)),
-                    _ => None,
-                }
-            }
+            Kind::Other => match Arguments::of(&self.command).next().and_then(find)?.name {
+                "hincrbyfloat" | "setbit" => Some((2, 2, 0)),
+                "zincrby" | "zadd" => Some((2 + forms::score_options(&self.command), 2, 1)),
+                "geoadd" => Some((2 + forms::score_options(&self.command), 3, 2)),
+                _ => None,
+            },
             _ => None,
         }
     }

@@ -22,7 +22,7 @@
 //! | `streams`, `delivery`, `truncation` | receives entries, and drops them |
 //! | `lacking`, `eviction` | keeps decisions from keys that the datastore lacks |
 //! | `audit`, `samples` | notices a datastore that has lost most of its keys |
-//! | `source`, `rebuild`, `copying` | finds the source of all keys; gets and gives their values |
+//! | `source`, `rebuild`, `copying`, `readings` | finds the source of all keys; gets and gives their values |
 //! | `flush`, `retirement` | deletes the keys of the shard: for a client, and when other nodes own them |
 //! | `archive`, `replay`, `losses` | keeps files back to the datastore's last save, and applies them again; reports the writes that are lost all the same |
 //! | `witnesses` | makes sure that a shard is new |
@@ -49,6 +49,7 @@ mod losses;
 mod markers;
 mod observe;
 mod pace;
+mod readings;
 mod rebuild;
 mod recovery;
 mod replay;
@@ -115,6 +116,7 @@ pub struct Replica {
     libraries: libraries::Libraries,
     listing: flush::Listing,
     copying: copying::Copying,
+    questions: readings::Questions,
     eviction: eviction::Eviction,
     audit: audit::Audit,
     samples: samples::Samples,
@@ -183,7 +185,7 @@ impl Replica {
             Message::Scan { ref cursor, .. } if *cursor == START => self.audit.hold_scan(from, message, cx.now),
             Message::WantSample { id, class, cursor } => self.samples.serve(from, id, class, cursor),
             Message::Sample(sample) => self.audit.on_sample(sample, cx.now),
-            Message::Want { .. } | Message::Scan { .. } => self.copying.serve(from, message, cx.now),
+            Message::Want { .. } | Message::Scan { .. } => self.questions.serve(from, message, cx.now),
             Message::Images { id, images, taken } => self.on_images(from, id, images, taken, cx),
             Message::Keys { id, keys, cursor, session } => self.on_keys(id, &keys, cursor, session, cx),
             _ if !is_in_group => {}
@@ -200,7 +202,7 @@ impl Replica {
             Message::Appended(appended) => self.election.on_appended(from, appended),
             Message::Heartbeat { term, round } => self.election.on_heartbeat(from, term, round, cx),
             Message::HeartbeatReply { term, round, origin } => {
-                self.election.on_heartbeat_reply(Voter(from, origin), term, round)
+                self.election.on_heartbeat_reply(Voter(from, origin), term, round);
             }
             Message::Suspects { keys } => self.on_suspects(&keys, cx),
             Message::HandOver { term } => self.election.on_hand_over(term, &mut self.store, cx),

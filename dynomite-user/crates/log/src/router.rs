@@ -9,6 +9,7 @@ mod choice;
 mod deadlines;
 mod division;
 mod remote;
+mod task;
 mod waits;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,7 +25,6 @@ use crate::batch::each_request;
 use crate::call::{Call, Caller, Failure, Outcome, Replies};
 use crate::context::{Context, Event};
 use crate::effect::name_in;
-use crate::entry::Term;
 use crate::message::{Message, Route, WaitStep};
 use crate::outbox::Load;
 use crate::position::{NodeId, Vector};
@@ -32,6 +32,7 @@ use crate::replica::{Job, Replica};
 use crate::version::Version;
 use acknowledged::Acknowledged;
 use choice::{Choice, choose};
+use task::{Blocking, Sender, State, Task};
 pub use waits::ends_a_wait;
 
 /// Calls that wait are routed again so often.
@@ -40,77 +41,6 @@ pub const RETRY_PERIOD: Duration = Duration::from_millis(10);
 const APPLY_TIME: Duration = Duration::from_secs(1);
 const NOTHING: &[u8] = b"*-1\r\n";
 const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Sender {
-    Worker(Caller),
-    /// A node, and its id for the call.
-    Node(NodeId, u64),
-}
-
-#[derive(Clone)]
-enum State {
-    Waiting(Failure),
-    /// In the queue of jobs, in a batch, or held for a majority.
-    Here,
-    /// `decided`: the term in which the receiver is to decide it, and `Store::skips` at that time.
-    Sent {
-        to: NodeId,
-        process: u64,
-        id: u64,
-        is_home: bool,
-        decided: Option<(Term, u64)>,
-    },
-    /// The reply waits until this node's datastore has these entries, so that the client reads its own writes.
-    Applying(Replies, Vector),
-    /// A blocking command has found nothing.
-    Parked,
-}
-
-#[derive(Clone)]
-struct Task {
-    call: Arc<Call>,
-    sender: Sender,
-    route: Option<Route>,
-    since: Moment,
-    deadline: Moment,
-    state: State,
-    /// In the state `Sent`: the message, the node through which it went, and when.
-    last_sent: Option<(Message, Option<NodeId>, Moment)>,
-    /// In that state: since when the call waits for a new link.
-    unlinked_at: Option<Moment>,
-    blocking: Option<Blocking>,
-}
-
-impl Task {
-    /// Returns false if this node only executes the call for the node that has chosen it.
-    fn is_acknowledged_here(&self) -> bool {
-        !matches!(self.route, Some(Route::Final { .. }))
-    }
-}
-
-#[derive(Clone, Default)]
-struct Blocking {
-    until: Option<Moment>,
-    /// It is empty until the call waits at this node.
-    keys: Vec<Bytes>,
-    has_waited: bool,
-    /// The node at which it waits was told to end the wait, because the link is about to be closed.
-    is_recalled: bool,
-    /// The last step of a call that waits at the replica of another node, at both of these nodes.
-    step: Option<WaitStep>,
-    /// An entry has touched a key since the last attempt began.
-    is_woken: bool,
-    /// The reply with which the wait ends, unless an attempt in progress finds something.
-    end: Option<&'static [u8]>,
-}
-
-impl Blocking {
-    /// Returns the reply if the wait is over. A timeout says that the keys were empty, so it needs an attempt that has seen that.
-    fn end(&self, now: Moment) -> Option<&'static [u8]> {
-        self.end.or(self.until.filter(|until| *until <= now && self.has_waited).map(|_| NOTHING))
-    }
-}
 
 #[derive(Clone, Default)]
 pub struct Router {

@@ -6,7 +6,7 @@ use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::{encode, facts};
 
 use super::each_request;
-use crate::effect::forms::is_any;
+use crate::effect::forms::score_options;
 
 const INSERT: &str = concat!(
     "#!lua flags=allow-oom\n",
@@ -79,12 +79,11 @@ fn is_long(command: &[u8]) -> bool {
 
 /// Returns the number of words before the elements of a command that has the same effect in pieces.
 fn head_of(command: &[u8]) -> Option<usize> {
-    let is_option = |word: &&[u8]| is_any(word, &["nx", "xx", "gt", "lt", "ch"]);
     match Arguments::of(command).next().and_then(find)?.name {
         "del" | "unlink" | "exists" | "touch" => Some(1),
         "sadd" | "srem" | "hset" | "hmset" | "hdel" | "zrem" | "xdel" | "pfadd" => Some(2),
         "lpush" | "rpush" | "lpushx" | "rpushx" => Some(2),
-        "zadd" | "geoadd" => Some(2 + Arguments::of(command).skip(2).take_while(is_option).count()),
+        "zadd" | "geoadd" => Some(2 + score_options(command)),
         "xack" => Some(3),
         _ => None,
     }

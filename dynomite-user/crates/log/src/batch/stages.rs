@@ -27,7 +27,7 @@ enum Part {
 
 #[derive(Clone)]
 pub struct Stages {
-    /// What is sent next.
+    /// The commands of the present step, and those of the second one.
     commands: Vec<u8>,
     second: Vec<u8>,
     parts: Vec<Part>,

@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 
 use dynomite_base::stats::COMMANDS_MAX;
 use dynomite_protocol::Database;
+use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::options;
 use dynomite_protocol::{Command, Flags, Keys, PopFrom, Replay, Request};
 use smallvec::SmallVec;
@@ -201,6 +202,11 @@ pub fn is_any(word: &[u8], names: &[&str]) -> bool {
     names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }
 
+/// Returns the number of options of a ZADD or GEOADD.
+pub fn score_options(command: &[u8]) -> usize {
+    Arguments::of(command).skip(2).take_while(|word| is_any(word, &["nx", "xx", "gt", "lt", "ch", "incr"])).count()
+}
+
 /// A command that the datastore has executed, with the observations that its form asks for.
 pub struct Execution<'a> {
     pub request: &'a Request<'a>,
@@ -290,7 +296,7 @@ impl Execution<'_> {
                 }
             }
             Form::SortedAdd => {
-                let has_options = is_any(words[2], &["nx", "xx", "gt", "lt", "ch", "incr"]);
+                let has_options = score_options(self.request.frame) > 0;
                 self.head(if has_options { Kind::Other } else { Kind::SortedPut }, key).write(self.request.frame, out);
             }
             Form::Pop(from) => self.write_pop(from, &words, out),
@@ -407,9 +413,7 @@ pub fn needs_leader(request: &Request<'_>) -> bool {
         Form::Set => request.args > 3 && dynomite_protocol::resp::replay::is_needed(request),
         Form::Nothing => request.command.runs_script() && request.command.kind == dynomite_protocol::Kind::Write,
         Form::Same(kind) | Form::FieldAdd(kind) => kind == Kind::Other,
-        Form::SortedAdd => {
-            request.argument(2).is_some_and(|word| is_any(word, &["nx", "xx", "gt", "lt", "ch", "incr"]))
-        }
+        Form::SortedAdd => score_options(request.frame) > 0,
         Form::Delete => request.command.replay().is_some(),
         // EXPIRE and its relatives have a condition behind the time.
         Form::Deadline => request.args > 3 && request.command.name != "getex",

@@ -266,7 +266,7 @@ impl Replica {
     }
 
     fn release_scans(&mut self, view: &View) {
-        self.audit.scans.drain(..).for_each(|(from, scan)| self.copying.serve(from, scan, view.now));
+        self.audit.scans.drain(..).for_each(|(from, scan)| self.questions.serve(from, scan, view.now));
     }
 
     /// Adds the reads that follow the entries of a batch.

@@ -1,6 +1,5 @@
 //! Repairs dirty keys. A replica logs an image of a key that differs, and asks another replica for a key that it lacks.
 
-use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,16 +9,15 @@ use dynomite_protocol::resp::encode;
 use super::Replica;
 use super::apply::Copy;
 use super::flight::Flight;
-use super::observe::push_dump;
+use super::readings::{Dump, push_image, read_dump};
 use super::steps::Step;
-use crate::batch::{Batch, Frames};
+use crate::batch::Frames;
 use crate::context::Context;
 use crate::dirty::{ANSWER_TIMEOUT, DirtyKey};
-use crate::effect::{Effect, FUNCTIONS, Head, Kind, Value, integer, move_into};
+use crate::effect::{Effect, Head, Kind, move_into};
 use crate::message::{Content, Fitness, Image, Message, Trouble};
 use crate::peers::HEARD_FOR;
 use crate::position::{NodeId, Vector};
-use crate::scan::{START, STEP, Scan};
 use crate::view::View;
 
 /// A replica logs an image this long after its key has become dirty, and a turn later for each replica before it. Usually only one does.
@@ -37,8 +35,6 @@ const DUMP_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Default)]
 pub struct Copying {
-    /// The `Want` and `Scan` messages of other replicas.
-    questions: VecDeque<(NodeId, Message, Moment)>,
     /// The `Want` that is not answered yet: its id and receiver, and when it was sent.
     asked: Option<(u64, NodeId, Moment)>,
     /// The `Want` that has given way to it, because its receiver was unable. Its answer still counts.
@@ -60,27 +56,7 @@ pub struct Copying {
     refuses_until: Moment,
 }
 
-/// The commands of a batch that read for another purpose than a call.
-#[derive(Clone)]
-pub enum Reading {
-    Images { to: NodeId, id: u64, keys: Vec<Bytes> },
-    Keys { to: NodeId, id: u64, scan: Scan },
-    OwnKeys(Scan),
-    DoomedKeys(Scan),
-    Listing(Scan),
-    Touched(BTreeSet<Bytes>),
-    Policy,
-    Libraries,
-    Ignored,
-}
-
 impl Copying {
-    pub fn serve(&mut self, from: NodeId, question: Message, now: Moment) {
-        let is_replaced = |other: &Message| std::mem::discriminant(other) == std::mem::discriminant(&question);
-        self.questions.retain(|(asker, other, _)| *asker != from || !is_replaced(other));
-        self.questions.push_back((from, question, now));
-    }
-
     pub fn forget_question(&mut self, to: NodeId) {
         self.has_timed_out &= self.asked.take_if(|(_, asked, _)| *asked == to).is_none();
     }
@@ -319,100 +295,6 @@ impl Replica {
         }
     }
 
-    /// Returns the position of the first question that the datastore can answer behind these entries.
-    fn next_question(&self, applied: &Vector) -> Option<usize> {
-        let reached = (!self.copying.questions.is_empty() && self.phase.is_whole()).then(|| self.reached(applied))?;
-        self.copying.questions.iter().position(|(_, question, _)| match question {
-            Message::Want { after, .. } => reached.includes(after) && !self.audit.doubts_absence(),
-            // A datastore that has restarted lacks keys of the entries that this replica has reported.
-            _ => reached.includes(self.streams.known()),
-        })
-    }
-
-    /// Returns true if a batch is about to read values for other replicas. `may_write`: it can make an entry of images.
-    pub(super) fn gives_keys(&self, flight: &Flight, may_write: bool, view: &View) -> bool {
-        self.next_question(&flight.applied).is_some() || may_write && self.due_images(view).next().is_some()
-    }
-
-    pub(super) fn plan_readings(&mut self, flight: &mut Flight, cx: &mut Context) {
-        self.copying.questions.retain(|(.., at)| cx.now.since(*at) < ANSWER_TIMEOUT);
-        while let Some(at) = self.next_question(&flight.applied) {
-            match self.copying.questions.remove(at) {
-                Some((to, Message::Want { id, keys, .. }, _)) => {
-                    self.eviction.without_touching(flight, |flight| {
-                        keys.iter().for_each(|key| push_image(key, &mut flight.batch, cx));
-                        flight.readings.push(Reading::Images { to, id, keys });
-                    });
-                }
-                Some((to, Message::Scan { id, cursor }, _)) => {
-                    let scan = Scan::push(&cursor, STEP, cx.settings.databases, &mut flight.batch);
-                    flight.readings.push(Reading::Keys { to, id, scan });
-                }
-                _ => {}
-            }
-        }
-        if let Some(cursor) = self.own_cursor().filter(|_| cx.may_scan) {
-            flight.readings.push(Reading::OwnKeys(Scan::push(cursor, STEP, cx.settings.databases, &mut flight.batch)));
-        }
-    }
-
-    pub(super) fn complete_reading(
-        &mut self,
-        reading: Reading,
-        flight: &Flight,
-        replies: &mut Frames<'_>,
-        cx: &mut Context,
-    ) {
-        match reading {
-            Reading::Images { to, id, keys } => {
-                let image = |key: Bytes| {
-                    let (value, trouble) = (read_dump(&key, replies), self.dirty.trouble(&key));
-                    // The key belongs to another shard of this node.
-                    let value = if cx.holds(&key) { value } else { Some((None, None)) };
-                    let may_be_expired = cx.defers_to_clock() || cx.clocks.was_ahead(cx.wall_micros);
-                    let is_right = value.is_some_and(|(dump, _)| dump.is_some() || !may_be_expired);
-                    let trouble = if is_right { trouble } else { Some(Trouble::Tainted) };
-                    let (dump, deadline) = value.filter(|_| trouble != Some(Trouble::Tainted)).unwrap_or_default();
-                    let extended_to = self.dirty.extended_to(&key);
-                    Image { key, dump: dump.map(Bytes::copy_from_slice), deadline, trouble, extended_to }
-                };
-                let images: Vec<Image> = keys.into_iter().map(image).collect();
-                if self.audit.doubts_absence() {
-                    let (keys, after) = (images.into_iter().map(|image| image.key).collect(), Vector::default());
-                    self.copying.questions.push_front((to, Message::Want { id, keys, after }, cx.now));
-                } else if self.phase.is_whole() && !flight.is_overtaken {
-                    let taken = self.reached(&flight.applied);
-                    self.send_when_committed(to, Message::Images { id, images, taken }, cx.now + ANSWER_TIMEOUT, cx);
-                }
-            }
-            Reading::Keys { to, id, scan } => {
-                let Some((cursor, mut keys)) = scan.read(replies) else { return };
-                keys.retain(|key| cx.holds(key));
-                // The datastore may lack these keys, although they exist.
-                if cursor == START {
-                    let wanted = self.dirty.iter().filter(|(_, dirty)| dirty.is_wanted());
-                    keys.extend(wanted.map(|(key, _)| key.clone()));
-                }
-                cx.send(to, Message::Keys { id, keys, cursor, session: self.session.id() });
-            }
-            Reading::OwnKeys(scan) => {
-                if let Some((cursor, keys)) = scan.read(replies) {
-                    self.on_own_keys(&keys, cursor, cx);
-                }
-            }
-            Reading::DoomedKeys(scan) => {
-                if let Some((cursor, keys)) = scan.read(replies) {
-                    self.on_doomed_keys(keys, cursor, cx);
-                }
-            }
-            Reading::Listing(scan) => self.listing.set(scan.read(replies).map(|(_, keys)| keys), cx),
-            Reading::Touched(keys) => self.on_touched(keys, replies, cx),
-            Reading::Policy => self.eviction.read_policy(replies.take_one()),
-            Reading::Libraries => self.libraries.on_list(replies.take_one(), &cx.recorder),
-            Reading::Ignored => _ = replies.next(),
-        }
-    }
-
     /// The previous leader cannot tell whether its datastore has void writes of these keys.
     pub(super) fn on_suspects(&mut self, keys: &[Bytes], cx: &mut Context) {
         for key in keys {
@@ -423,7 +305,7 @@ impl Replica {
     }
 
     /// Returns the keys whose images this replica is to log now.
-    fn due_images<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a Bytes> {
+    pub(super) fn due_images<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a Bytes> {
         let is_due = self.dirty.count(Trouble::Differs) > 0 && self.copying.images_at <= view.now;
         let delay = if is_due { IMAGE_DELAY + IMAGE_TURN * view.rank() } else { Duration::ZERO };
         let due = self.dirty.iter().take_while(move |_| is_due).filter(move |(_, dirty)| {
@@ -485,29 +367,4 @@ impl Replica {
             self.copying.adapt(flight.imaged.len(), effects.len());
         }
     }
-}
-
-/// Adds the two commands that read the deadline and the value of a key, or of the functions.
-fn push_image(key: &[u8], batch: &mut Batch, view: &View) {
-    if key == FUNCTIONS {
-        batch.push_words(&[b"PEXPIRETIME", key]);
-        batch.push_words(&[b"FUNCTION", b"DUMP"]);
-    } else {
-        // The datastore may lack a database that this node does not serve.
-        push_dump(if view.holds(key) { batch.select_for(key) } else { key }, batch);
-    }
-}
-
-/// The value of a key, and its deadline.
-pub type Dump<'a> = (Option<&'a [u8]>, Option<u64>);
-
-fn read_dump<'a>(key: &[u8], replies: &mut Frames<'a>) -> Option<Dump<'a>> {
-    dump_of(key, replies.take_one(), replies.take_one())
-}
-
-/// Reads the replies to `push_image`. `None`: the datastore has refused one.
-pub fn dump_of<'a>(key: &[u8], deadline: &[u8], dump: &'a [u8]) -> Option<Dump<'a>> {
-    let (deadline, dump) = (integer(deadline), Value::of(dump));
-    let deadline = u64::try_from(deadline?).ok().filter(|_| key != FUNCTIONS);
-    (!matches!(dump, Value::Line(_))).then(|| (dump.text(), deadline))
 }

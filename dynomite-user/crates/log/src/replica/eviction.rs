@@ -16,9 +16,9 @@ use dynomite_protocol::resp::learned;
 use dynomite_protocol::{Database, Kind, Request, Routing, Stateful};
 
 use super::Replica;
-use super::copying::Reading;
 use super::execute::Job;
 use super::flight::Flight;
+use super::readings::Reading;
 use crate::batch::{Frames, each_request};
 use crate::call::{Call, Replies, needs_leader};
 use crate::context::Context;

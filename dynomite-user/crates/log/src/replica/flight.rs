@@ -5,9 +5,9 @@ use dynomite_base::Moment;
 use dynomite_protocol::Database;
 
 use super::audit::Inquiry;
-use super::copying::Reading;
 use super::execute::Running;
 use super::insertions::Insertions;
+use super::readings::Reading;
 use super::steps::Step;
 use crate::batch::Batch;
 use crate::call::Failure;

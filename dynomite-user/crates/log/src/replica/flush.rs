@@ -7,9 +7,9 @@ use bytes::Bytes;
 use dynomite_protocol::Database;
 
 use super::Replica;
-use super::copying::Reading;
 use super::execute::written_keys;
 use super::flight::Flight;
+use super::readings::Reading;
 use super::steps::Step;
 use crate::context::Context;
 use crate::effect::FUNCTIONS;

@@ -2,8 +2,8 @@
 
 use std::collections::HashSet;
 
-use super::copying::Reading;
 use super::flight::Flight;
+use super::readings::Reading;
 use crate::recorder::{self, Recorder};
 
 #[derive(Clone, Default)]

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Replica;
-use super::copying::Reading;
 use super::flight::Flight;
+use super::readings::Reading;
 use super::steps::Step;
 use crate::context::Context;
 use crate::members::Member;

@@ -5,8 +5,8 @@ use dynomite_protocol::{Database, Refusal};
 
 use super::Replica;
 use super::apply::FAR;
-use super::copying::dump_of;
 use super::flight::Flight;
+use super::readings::dump_of;
 use crate::batch::Frames;
 use crate::context::Context;
 use crate::effect::forms::is_repeated_change;
