@@ -2,7 +2,7 @@
 
 use dynomite_log::rules::Rule;
 
-use crate::datastore::Datastore;
+use crate::datastore::{Datastore, OWN_DATABASE};
 use crate::faults::YEAR;
 use crate::histories::{QUORUM, cluster, isolate, overflow, status, values, with_and_without};
 use crate::shards::{HALF, ask, keys, start};
@@ -202,14 +202,21 @@ fn a_saved_key_that_expires_before_the_replay_of_its_extension_is_reported() {
 }
 
 #[test]
-fn damage_is_reported_as_a_loss_only_if_all_logs_have_it() {
-    for damaged in [1, 3] {
+fn damage_is_reported_as_a_loss_unless_one_log_is_intact() {
+    for (damaged, lost, has_saved) in
+        [(1, 0, true), (3, 0, true), (1, 0, false), (2, 0, false), (3, 0, false), (1, 2, false)]
+    {
         let mut world = saving_cluster();
-        let saves = (0..3).map(|at| save(&mut world, at)).collect();
+        let saves = (0..3).map(|at| if has_saved { save(&mut world, at) } else { Datastore::new(1) }).collect();
         write(&mut world, 2);
         (0..damaged).for_each(|at| world.nodes[at].files.damage());
+        for at in damaged..damaged + lost {
+            world.kill(at, false);
+            world.lose_files(at, false);
+        }
         restart(&mut world, saves, true);
-        assert_eq!((values(&mut world, "n") == ["4"; 3], has_loss(&world)), (damaged == 1, vec![damaged == 3; 3]));
+        let (is_whole, case) = (damaged + lost < 3, (damaged, lost, has_saved));
+        assert_eq!((values(&mut world, "n") == ["4"; 3], has_loss(&world)), (is_whole, vec![!is_whole; 3]), "{case:?}");
     }
 }
 
@@ -225,4 +232,16 @@ fn a_file_that_was_saved_while_the_clock_was_ahead_is_reported_if_it_is_the_only
     keys(&mut world);
     restart(&mut world, saves, true);
     assert_eq!(has_loss(&world), [values(&mut world, "timed") != ["1"; 3]; 3]);
+}
+
+#[test]
+fn the_only_source_serves_the_rebuilds_although_its_clock_was_ahead() {
+    let mut world = saving_cluster();
+    ask(&mut world, 0, 0, "SET timed 1 EX 600;SET kept 1");
+    world.nodes[0].jump = YEAR;
+    world.run(100);
+    (1..3).for_each(|at| world.flush_datastore(at, Some(OWN_DATABASE)));
+    world.run(1500);
+    world.nodes[0].jump = 0;
+    assert_eq!((keys(&mut world), has_loss(&world)), (vec!["kept".to_owned()], vec![true; 3]));
 }

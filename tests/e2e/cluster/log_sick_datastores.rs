@@ -75,6 +75,8 @@ fn full_datastores_serve_what_a_full_redis_serves() {
         line("BLPOP lock 1"),
         line("BLPOP none 0.01"),
         line("BLMOVE q r LEFT LEFT 1"),
+        line("XREADGROUP GROUP g block BLOCK 10 COUNT 1 STREAMS x >"),
+        line("XREADGROUP GROUP g c BLOCK 10 STREAMS x >"),
         line("XREADGROUP GROUP g c STREAMS x >"),
         line("XACK x g 1"),
         line("XINFO GROUPS x"),

@@ -290,6 +290,17 @@ pub(crate) struct History {
     pub clock: Option<Reading>,
     pub keys: KeyCounts,
     pub loss: Loss,
+    pub files: FileState,
+}
+
+/// The files from which a replica has started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum FileState {
+    #[default]
+    Missing,
+    /// The datastore has not been complete since.
+    Damaged,
+    Intact,
 }
 
 /// The content of a replica's datastore.

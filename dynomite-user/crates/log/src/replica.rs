@@ -221,13 +221,7 @@ impl Replica {
         if self.phase.is_deleting() {
             return;
         }
-        if cx.clocks.was_ahead(cx.wall_micros)
-            && self.phase.is_whole()
-            && cx.sources().any(|(member, _)| cx.clocks.is_right(member.id))
-        {
-            cx.view.clocks.forget_was_ahead();
-            self.lose_wholeness("its clock was ahead, so its datastore has expired keys too early", cx);
-        }
+        self.mend_early_expiry(cx);
         self.report_suspects(cx);
         self.accept_entries(cx);
         while self.election.accept_appends(&mut self.store, cx) && self.accept_entries(cx) {}

@@ -27,7 +27,22 @@ local function pop(name, first, last)
     if reply and reply[1] then return {ARGV[at], reply[1], reply[2]} end
   end
 end
+-- The same for XREAD and XREADGROUP, whose options precede STREAMS. The names of a group and a consumer may be any words.
+local function read(first, last)
+  local words, at = {unpack(ARGV, first, last)}, 2
+  while words[at] and string.lower(words[at]) ~= 'streams' do
+    local option = string.lower(words[at])
+    if option == 'block' and string.find(words[at + 1] or '', '^%d+$') then
+      table.remove(words, at)
+      table.remove(words, at)
+    else
+      at = at + (option == 'group' and 3 or 1)
+    end
+  end
+  return redis.pcall(unpack(words))
+end
 local function execute(first, last)
+  if string.lower(string.sub(ARGV[first], 1, 5)) == 'xread' then return read(first, last) end
   local name = #ARGV[first] < 9 and pops[string.lower(ARGV[first])]
   if name then return pop(name, first, last) end
   if ARGV[first] == 'SPLIT' then return split(ARGV[first + 1], first + 2, last) end

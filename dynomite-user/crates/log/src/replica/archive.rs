@@ -10,6 +10,7 @@ use crate::context::Context;
 use crate::effect::Value;
 use crate::history;
 use crate::marker::Marker;
+use crate::message::FileState;
 use crate::position::Vector;
 use crate::record::{FileStart, Recovered};
 use crate::rules::Rule;
@@ -26,8 +27,7 @@ pub struct Archive {
     saves: Saves,
     /// The files were asked for since the last connection began.
     has_asked: bool,
-    /// A file was damaged at the start, and the datastore has not been complete since.
-    has_damage: bool,
+    state: FileState,
 }
 
 #[derive(Clone, Default)]
@@ -54,12 +54,12 @@ impl Archive {
         &self.files
     }
 
-    pub fn has_damage(&self) -> bool {
-        self.has_damage
+    pub fn state(&self) -> FileState {
+        self.state
     }
 
-    pub fn set_damage(&mut self, has_damage: bool) {
-        self.has_damage = has_damage;
+    pub fn set_state(&mut self, state: FileState) {
+        self.state = state;
     }
 
     pub fn forget_files(&mut self) {

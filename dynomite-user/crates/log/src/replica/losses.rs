@@ -7,6 +7,7 @@ use crate::context::Context;
 use crate::history;
 use crate::loss::Loss;
 use crate::marker::Marker;
+use crate::message::{Content, FileState, ReplicaReport};
 use crate::position::GENERATION;
 use crate::view::View;
 
@@ -28,12 +29,36 @@ impl Replica {
         let lacks_keys = survey.marker.as_ref().is_some_and(|marker| !marker.is_whole);
         if entries > 0 || lacks_keys {
             self.report_loss(entries.max(1), "no datastore has them, and the logs have dropped them", cx);
-        } else if cx.clocks.was_ahead(cx.wall_micros) {
-            cx.view.clocks.forget_was_ahead();
-            self.report_loss(1, "the best datastore has expired keys too early while its clock was ahead", cx);
-        } else if self.archive.has_damage() {
+        }
+    }
+
+    /// No replica is complete. The entries behind a damaged record are lost, unless an intact log is at least as long.
+    pub(super) fn report_damage(&mut self, cx: &mut Context) {
+        let own = self.report(cx);
+        let all = || cx.reachable().map(|(_, report)| report).chain([&own]);
+        let is_covered = |damaged: &ReplicaReport| {
+            all().any(|one| one.history.files == FileState::Intact && one.logged.includes(&damaged.logged))
+        };
+        if all().any(|one| one.history.files == FileState::Damaged && !is_covered(one)) {
             self.report_loss(1, "a file of the log is damaged, and may have had writes that no datastore has", cx);
         }
+    }
+
+    /// A datastore whose clock was ahead gets its keys from another replica. If none has any, they are lost.
+    pub(super) fn mend_early_expiry(&mut self, cx: &mut Context) {
+        if !cx.clocks.was_ahead(cx.wall_micros) || !self.phase.is_whole() {
+            return;
+        }
+        let needs_keys =
+            |id| cx.peers.report(id, cx.now).is_some_and(|one| matches!(one.content, Content::Partial { .. }));
+        if cx.sources().any(|(member, _)| cx.clocks.is_right(member.id)) {
+            self.lose_wholeness("its clock was ahead, so its datastore has expired keys too early", cx);
+        } else if cx.others().all(|member| needs_keys(member.id)) {
+            self.report_loss(1, "the only complete datastore has expired keys too early while its clock was ahead", cx);
+        } else {
+            return;
+        }
+        cx.view.clocks.forget_was_ahead();
     }
 
     /// No replica has a better value for these keys. A datastore that loads its file drops a key whose old deadline has passed.

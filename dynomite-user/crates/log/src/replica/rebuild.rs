@@ -13,7 +13,7 @@ use crate::effect::FUNCTIONS;
 use crate::entry::Entry;
 use crate::identity::Unlogged;
 use crate::marker::Marker;
-use crate::message::{Content, Message, Trouble};
+use crate::message::{Content, FileState, Message, Trouble};
 use crate::phase::{Rebuild, RebuildStep, Stage, Survey};
 use crate::position::{NodeId, Vector};
 use crate::rules::invariant;
@@ -156,7 +156,7 @@ impl Replica {
     pub(super) fn become_whole(&mut self, cx: &mut Context) {
         invariant!(!self.dirty.has_tainted(), "a datastore becomes whole only without a wrong value");
         self.phase.enter(Stage::Whole);
-        self.archive.set_damage(false);
+        self.archive.set_state(FileState::Intact);
         self.applied.join(self.store.floor());
         if let Some(unlogged) = self.identity.on_whole() {
             self.log_lost_entries(&unlogged.entries, cx);

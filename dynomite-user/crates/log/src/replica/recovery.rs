@@ -34,7 +34,7 @@ use crate::history;
 use crate::identity::{Identity, OwnStream};
 use crate::marker::{Author, Executed, Marker, Place};
 use crate::merge::may_have_expired;
-use crate::message::Trouble;
+use crate::message::{FileState, Trouble};
 use crate::phase::{Phase, Stage, Survey};
 use crate::position::Vector;
 use crate::record::{Recovered, State};
@@ -113,8 +113,10 @@ impl Replica {
         replica.streams.add_known(replica.store.logged());
         replica.stream = OwnStream::inherit(origin, replica.store.logged().get(origin));
         if is_damaged {
-            replica.archive.set_damage(true);
+            replica.archive.set_state(FileState::Damaged);
             replica.lose_wholeness("a file of its log is damaged", cx);
+        } else if !is_new {
+            replica.archive.set_state(FileState::Intact);
         }
         if is_new || (is_damaged || !is_complete) && Rule::Incarnation.holds() {
             replica.renew_incarnation(cx);

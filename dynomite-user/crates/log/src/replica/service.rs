@@ -124,6 +124,7 @@ impl Replica {
                 clock: None,
                 keys: self.audit.counts(),
                 loss: self.loss(view),
+                files: self.archive.state(),
             },
         }
     }

@@ -294,6 +294,7 @@ impl Replica {
         if !is_source || self.go_on_as_best(best_since, cx) < wait || self.is_busy() {
             return;
         }
+        self.report_damage(cx);
         if is_new {
             self.found(unheard, cx);
         } else {

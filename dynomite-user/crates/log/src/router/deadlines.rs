@@ -65,7 +65,9 @@ impl Router {
                         self.repeat_void(number, cx);
                         self.dispatch(number, replica, cx);
                     } else if is_late && !(is_home && task.blocking.is_some()) {
-                        self.finish(number, Err(Failure::PeerLost), Vector::default(), cx);
+                        let failure =
+                            if cx.peers.is_delayed(to, cx.now) { Failure::Unconfirmed } else { Failure::PeerLost };
+                        self.finish(number, Err(failure), Vector::default(), cx);
                     } else if task.unlinked_at.is_some() {
                         self.await_link(number, replica, cx);
                     } else if is_lost || !task.call.has_writes && !cx.peers.is_reachable(to, cx.now) {
