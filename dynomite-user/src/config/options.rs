@@ -184,7 +184,8 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "log: replicas apply one log, so they converge and lose no acknowledged write. plain: a node sends each write to all replicas. auto: the log while the cluster has several racks and all nodes support it.",
                 |config, value| config.replication = choose(value.text(), Replication::parse, Replication::NAMES)?;
             "log_bytes_max" Bytes(1 << 20, 1 << 40), Is("268435456"),
-                "The size of the log's entries that are kept for other replicas, in memory and on disk.",
+                "The size of the log's entries that are kept for other replicas, in memory and on disk. On disk it must \
+                also hold the writes between two RDB saves of the datastore.",
                 |config, value| config.log_bytes_max = value.number();
             "hints_directory" Path, Absent("/var/lib/dynomite"),
                 "Where the node saves its log or hints, the members, their tokens and the cluster identity. Hints are \

@@ -41,6 +41,7 @@ fn datastores_whose_saves_fail_serve_reads_and_give_writes_their_own_error() {
             let [first, write, _, _, _, transaction, last] = [(); 7].map(|()| client.reply());
             assert_eq!([first, write, last], [Value::bulk("old"), refusal.clone(), Value::bulk("old")], "{at} {level}");
             assert!(format!("{transaction:?}").contains("EXECABORT"), "{transaction:?}");
+            assert_eq!(client.ask("DBSIZE"), Value::Integer(1), "{at} {level}");
         }
     }
     let check = command(&cluster.members[0].node.write_configuration(), "admin check").output().unwrap();
@@ -110,4 +111,21 @@ fn full_datastores_serve_what_a_full_redis_serves() {
     cluster.until_equal();
     assert_eq!(cluster.datastores()[2].ask("EXISTS lock other n"), Value::Integer(2));
     cluster.members.iter().for_each(|member| assert!(!member.node.log().contains("must be rebuilt")));
+}
+
+#[test]
+fn a_datastore_that_restarts_empty_is_rebuilt_from_full_ones() {
+    let Some(mut cluster) = start(at_quorum(Shape::log(1, 2, 1))) else { return };
+    let (mut client, library) = (cluster.client(0), "#!lua name=own\nredis.register_function('f', function() end)");
+    assert_eq!([client.ask("SET k v"), client.call(["FUNCTION", "LOAD", library])], [Value::ok(), Value::bulk("own")]);
+    cluster.until_equal();
+    configure(&cluster, "CONFIG SET maxmemory 1");
+    cluster.members[1].datastore.as_mut().unwrap().restart();
+    let node = &cluster.members[1].node;
+    until("the rebuild has ended", || {
+        node.log().split_once("must be rebuilt").is_some_and(|(_, later)| later.contains("replica is complete"))
+    });
+    cluster.until_equal();
+    let mut datastore = cluster.datastores().swap_remove(1);
+    assert_eq!((datastore.ask("GET k").text(), datastore.ask("FUNCTION LIST").elements().len()), ("v".to_owned(), 1));
 }

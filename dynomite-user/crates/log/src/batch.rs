@@ -389,6 +389,9 @@ impl Batch {
                 bare.push(request.clone());
             }
         }
+        let own =
+            (self.effects_end..self.marker).filter(|at| !self.requests.iter().any(|request| request.contains(at)));
+        bare.extend(own.filter(|at| script::reads_functions(commands[*at])).map(|at| at..at + 1));
         refused.into_iter().for_each(|at| self.refuse(at, error));
         (self.is_scripted, self.stages) = (true, Stages::of(self, &bare).map(Box::new));
     }

@@ -68,6 +68,12 @@ pub fn needs_connection(command: &[u8]) -> bool {
     is_switch(command) || has_flag(command, "noscript")
 }
 
+/// Returns true for the writer's own reads of the function libraries, which no script can run either.
+pub fn reads_functions(command: &[u8]) -> bool {
+    let mut words = Arguments::of(command);
+    words.next() == Some(b"FUNCTION") && matches!(words.next(), Some(b"DUMP" | b"LIST"))
+}
+
 fn is_switch(command: &[u8]) -> bool {
     Arguments::of(command).next() == Some(b"HELLO")
 }

@@ -1,4 +1,4 @@
-//! A batch with a client's script, for a datastore that is out of memory. That refuses transactions, and a script cannot call
+//! A batch with a client's script or a read of the functions, for a datastore that is out of memory. That refuses transactions, and a script cannot call
 //! another one. So the batch takes two steps:
 //!
 //! 1. One script runs everything before the first such request, and writes an *open* marker.

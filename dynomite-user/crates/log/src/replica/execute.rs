@@ -210,7 +210,9 @@ impl Replica {
         }
         let (mut first, mut transaction, mut has_write) = (flight.batch.count(), None, false);
         transaction::each_or_name(&call.frames, |request| {
-            has_write |= request.is_ok_and(|request| request.command.kind == dynomite_protocol::Kind::Write);
+            // A datastore with MISCONF also refuses the PING of a barrier.
+            has_write |= request
+                .is_ok_and(|one| one.command.kind == dynomite_protocol::Kind::Write || one.command.name == "ping");
             let planned = match request.map(|request| (request, request.command.routing)) {
                 // The client's node has learned the command, and this one has not. The datastore refuses the changed name.
                 Err(name) => {

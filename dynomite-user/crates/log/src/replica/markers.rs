@@ -132,7 +132,9 @@ impl Replica {
                 || self.session.is_refused()
                 || self.eviction.evicts_marker());
         let (Names { positions, recording, .. }, Markers { place, found_at, .. }) = (&*cx.names, &self.markers);
-        let may_take_stages = flight.jobs.iter().any(|one| one.job.call.has_scripts || one.job.call.is_resp3);
+        let may_take_stages = flight.jobs.iter().any(|one| one.job.call.has_scripts || one.job.call.is_resp3)
+            || !flight.readings.is_empty()
+            || !flight.imaged.is_empty();
         if may_take_stages && (is_written || flight.has_writes) {
             let (applied, executed) = (flight.applied.clone(), self.speculation.executed());
             let open = Marker {
