@@ -327,13 +327,28 @@ impl Replica {
             if missing.iter().any(|(other, effect)| effect.head.kind == Kind::Image && supersedes(other)) {
                 continue;
             }
-            // The sender has missed an extension for so long that the key may have expired there.
-            let is_suspect = |own: &Entry| {
-                let has_passed = |probe: i64| u64::try_from(probe).is_ok_and(|deadline| deadline <= own.millis());
+            // The sender has missed an extension for so long that the key may have expired there: by the deadline that the
+            // extension has found, or by a concurrent one.
+            let misses_extension = |millis: u64| {
+                let mut deadlines = contained[&key].iter().filter_map(|(_, effect)| effect.head.deadline);
+                let has_ended = restore.is_deletion() && deadlines.any(|deadline| deadline <= millis);
+                let has_passed =
+                    |probe: i64| has_ended || u64::try_from(probe).is_ok_and(|deadline| deadline <= millis);
                 missing.iter().any(|(_, effect)| effect.head.kind == Kind::Deadline && has_passed(effect.head.probe))
             };
+            // This replica has got that extension in time, so it waits for a copy that has it, too.
+            let is_extended_here =
+                self.dirty.get(&key).is_some_and(|own| own.trouble() == Trouble::Lacks && !own.is_absent())
+                    && self.dirty.extended_to(&key) == 0;
+            if is_extended_here
+                && deadline.is_none()
+                && misses_extension(logged.map_or(cx.wall_micros / 1000, Entry::millis))
+            {
+                continue;
+            }
             // Or the sender may have evicted the key, and have only the updates since then.
-            let is_worse = |own: &Entry| is_suspect(own) || self.dirty.get(&key).is_some_and(DirtyKey::is_kept);
+            let is_worse =
+                |own: &Entry| misses_extension(own.millis()) || self.dirty.get(&key).is_some_and(DirtyKey::is_kept);
             if logged.is_some_and(is_worse) && !self.dirty.is_wanted(&key) {
                 flight.steps.push(Step::Raise(key, Trouble::Differs));
                 continue;
