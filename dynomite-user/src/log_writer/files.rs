@@ -246,3 +246,23 @@ impl Files {
         File::open(&self.directory)?.sync_all()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_sync_fails_the_next_change_and_makes_the_files_a_copy() {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut files, _) = Files::open(directory.path()).unwrap();
+        // The kernel refuses to sync a device.
+        let file = Arc::new(File::open("/dev/null").unwrap());
+        files.syncer.send(SyncOrder::Begin { shard: 0, file, retired: Vec::new(), needless: Vec::new() }).unwrap();
+        let error = (0..30_000).find_map(|_| {
+            std::thread::sleep(Duration::from_millis(1));
+            files.apply(Vec::new()).err()
+        });
+        assert!(error.is_some_and(|error| error.to_string().contains("cannot be synced")));
+        assert!(original::is_copy(directory.path()));
+    }
+}

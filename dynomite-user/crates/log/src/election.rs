@@ -410,3 +410,20 @@ fn log_committed(entry: Arc<Entry>, store: &mut Store, cx: &mut Context) {
     );
     store.append(entry, cx.now);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::entry::Decision;
+    use crate::settings::Settings;
+
+    #[test]
+    fn a_fetched_decision_answers_its_call_before_the_replica_follows_that_stream() {
+        let (mut cx, mut store) = (Context::new(Settings::default(), NodeId(1), 0), Store::default());
+        let decision = Some(Decision { calls: vec![(7, None)], ..Decision::default() });
+        let (seen, effects) = Default::default();
+        let entry = Entry { origin: Origin(5), number: 1, micros: 1, shard: 0, seen, decision, effects };
+        Election::default().append_received(entry.into(), &mut store, &mut cx);
+        assert!(matches!(cx.events[..], [Event::Decided(7, ..)]));
+    }
+}
