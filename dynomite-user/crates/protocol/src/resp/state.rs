@@ -355,6 +355,10 @@ impl ConnectionState {
         self.0.as_ref().is_some_and(|begun| begun.watch == Watch::Keys || begun.subscriptions.are_begun())
     }
 
+    pub fn has_subscriptions(&self) -> bool {
+        self.0.as_ref().is_some_and(|begun| begun.subscriptions.are_begun())
+    }
+
     /// Handles a frame that arrived on the private datastore connection and is not a reply.
     pub fn on_push(&mut self, frame: &[u8]) -> Push {
         let Some(begun) = &mut self.0 else { return Push::More };

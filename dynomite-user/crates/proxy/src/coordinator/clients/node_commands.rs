@@ -8,12 +8,12 @@ use dynomite_protocol::resp::acl::log::AclDenial;
 use dynomite_protocol::resp::head::canonical;
 use dynomite_protocol::resp::selection::Selection;
 use dynomite_protocol::resp::session::{Mute, NodeFacts, Session, SessionRefusal, SessionResult};
-use dynomite_protocol::resp::state::ConnectionState;
 use dynomite_protocol::resp::{acl, encode};
 use dynomite_protocol::{Expect, Flags, Handler, Kind, Protocol, Request};
 use dynomite_ring::{ConsistencyLevel, HashKind, PeerId};
 use dynomite_state::ClientInfo;
 
+use crate::coordinator::clients::private::Private;
 use crate::coordinator::clients::{ClientState, client_mut};
 use crate::coordinator::effects::{Ask, ClientId, Effects, Outgoing};
 use crate::coordinator::run::deadlines::timeout_for;
@@ -123,13 +123,16 @@ impl Coordinator {
                 self.close_when_answered(client, effects);
             }
             SessionResult::Reset => {
-                state.begun = ConnectionState::default();
                 state.reply_queue.mute = Mute::Nothing;
                 state.read_level = self.control.switches.read_consistency();
                 state.write_level = self.control.switches.write_consistency();
-                effects.drop_private(client);
-                effects.drop_replica(client);
-                self.answer(client, &reply, effects);
+                // In RESP3 a subscriber can publish to itself, and such a message may still be on its way.
+                if is_other_version && state.begun.has_subscriptions() {
+                    taken = self.say_hello(client, Private::Reset(reply.to_vec()), now, effects);
+                } else {
+                    self.end_connection_state(client, effects);
+                    self.answer(client, &reply, effects);
+                }
             }
             SessionResult::Level(text) => {
                 match std::str::from_utf8(text).ok().and_then(|text| text.parse::<ConsistencyLevel>().ok()) {
