@@ -10,7 +10,7 @@ use dynomite_protocol::Database;
 use smallvec::SmallVec;
 
 use crate::effect::{Effect, Kind};
-use crate::message::{Content, Fitness, Trouble};
+use crate::message::{Content, Trouble};
 use crate::position::NodeId;
 use crate::record::{Frame, Record, RecordedKey};
 use crate::rules::invariant;
@@ -178,7 +178,7 @@ impl DirtyKeys {
         if self.refused.contains(key) {
             return view.now.since(dirty.since) < ANSWER_TIMEOUT && view.others().any(|member| may_have_it(member.id));
         }
-        let will_answer = |id: NodeId| may_have_it(id) && view.peers.fitness(id, view.now) != Fitness::Unable;
+        let will_answer = |id: NodeId| may_have_it(id) && view.peers.follows_log(id, view.now);
         let (group, unanswered) = (view.members.group(), view.members.group().filter(|id| may_have_it(*id)));
         // A key that may only have been evicted usually exists nowhere, so no other datacenter holds it up.
         2 * unanswered.count() >= group.count()

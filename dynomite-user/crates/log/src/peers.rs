@@ -196,6 +196,11 @@ impl Peers {
             .map_or(Fitness::Unable, |peer| peer.report.fitness)
     }
 
+    /// Returns true if a replica's datastore takes new entries, so that it can answer a question that depends on them.
+    pub fn follows_log(&self, id: NodeId, now: Moment) -> bool {
+        self.fitness(id, now) >= Fitness::Behind
+    }
+
     pub fn process(&self, id: NodeId) -> u64 {
         self.peers.get(&id).map_or(0, |peer| peer.report.process)
     }

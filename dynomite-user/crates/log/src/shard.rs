@@ -226,7 +226,7 @@ impl Shard {
         }
         let cx = &mut self.cx;
         if let Some(replica) = self.replica.as_mut().filter(|_| cx.members.is_replica(from)) {
-            if fitness != Fitness::Unable && before.fitness == Fitness::Unable || cx.peers.is_deaf(from) != was_deaf {
+            if fitness >= Fitness::Behind && before.fitness < Fitness::Behind || cx.peers.is_deaf(from) != was_deaf {
                 replica.repeat_questions(from);
             }
             replica.on_report(from, before.replica.filter(|_| was_reachable).as_ref(), cx);

@@ -22,7 +22,7 @@ use crate::context::Context;
 use crate::dirty::ANSWER_TIMEOUT;
 use crate::effect::{ABSENT, integer};
 use crate::key_counts::{Class, KeyCounts, MISSING_MIN, OwnCount};
-use crate::message::{Fitness, Message, Sample};
+use crate::message::{Message, Sample};
 use crate::peers::REPORT_PERIOD;
 use crate::position::NodeId;
 use crate::rules::Rule;
@@ -187,7 +187,7 @@ impl Audit {
             if !reports.any(|report| own.is_under_half_of(report.history.keys.of(class))) {
                 state.before = own.now;
             } else if state.checks_at[usize::from(!own.has_fallen())] <= view.now && self.check.is_none() {
-                let can_answer = |(id, _): &(NodeId, u64)| view.peers.fitness(*id, view.now) != Fitness::Unable;
+                let can_answer = |(id, _): &(NodeId, u64)| view.peers.follows_log(*id, view.now);
                 let witnesses = own.witnesses(&others.filter(can_answer).collect::<Vec<_>>());
                 let (since, cursor, step) = (view.now, START, Step::Due);
                 self.check = Some(Check { class, own, since, witnesses, at: 0, cursor, found: 0, missing: 0, step })
@@ -232,7 +232,7 @@ impl Replica {
         let is_lost = |check: &mut Check| match check.step {
             Step::Asked(_, at) => {
                 let witness = check.witnesses[check.at];
-                cx.now.since(at) >= ANSWER_TIMEOUT || cx.peers.fitness(witness, cx.now) == Fitness::Unable
+                cx.now.since(at) >= ANSWER_TIMEOUT || !cx.peers.follows_log(witness, cx.now)
             }
             Step::Answered(_, at) => cx.now.since(at) >= ANSWER_TIMEOUT,
             Step::Due | Step::Proven => false,

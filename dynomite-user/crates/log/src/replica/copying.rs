@@ -15,7 +15,7 @@ use crate::batch::Frames;
 use crate::context::Context;
 use crate::dirty::{ANSWER_TIMEOUT, DirtyKey};
 use crate::effect::{Effect, Head, Kind, move_into};
-use crate::message::{Content, Fitness, Image, Message, Trouble};
+use crate::message::{Content, Image, Message, Trouble};
 use crate::peers::HEARD_FOR;
 use crate::position::{NodeId, Vector};
 use crate::view::View;
@@ -119,7 +119,7 @@ impl Replica {
         }
         let is_pending = |(_, to, at): &(u64, NodeId, Moment)| {
             // A source that dumps a large key reports that it is unable. A rebuild has time, and spares the next source.
-            let may_dump = !self.phase.is_whole() && cx.peers.fitness(*to, cx.now) == Fitness::Unable;
+            let may_dump = !self.phase.is_whole() && !cx.peers.follows_log(*to, cx.now);
             let limit = if may_dump { DUMP_TIMEOUT } else { ANSWER_TIMEOUT + copying.grace };
             let is_source = cx.peers.report(*to, cx.now).is_some_and(|report| report.content == Content::Whole);
             cx.now.since(*at) < limit && is_source
@@ -129,7 +129,7 @@ impl Replica {
         }
         copying.answer.take_if(|(_, _, at)| cx.now.since(*at) >= ANSWER_TIMEOUT);
         // Clients may wait for the keys of a whole replica.
-        let gives_way = |to: NodeId| self.phase.is_whole() && cx.peers.fitness(to, cx.now) == Fitness::Unable;
+        let gives_way = |to: NodeId| self.phase.is_whole() && !cx.peers.follows_log(to, cx.now);
         if copying.asked.is_some_and(|(_, to, _)| !gives_way(to))
             || copying.answer.is_some()
             || self.session.flight().is_some_and(|flight| flight.has_copies)
@@ -147,10 +147,8 @@ impl Replica {
         sources.rotate_left(turn);
         // A replica whose datastore is down would not answer.
         let has_answered = |id| copying.answered.is_some_and(|(last, at)| last == id && cx.now.since(at) < HEARD_FOR);
-        let mut sources: Vec<(bool, NodeId)> = sources
-            .into_iter()
-            .map(|id| (cx.peers.fitness(id, cx.now) == Fitness::Unable && !has_answered(id), id))
-            .collect();
+        let mut sources: Vec<(bool, NodeId)> =
+            sources.into_iter().map(|id| (!cx.peers.follows_log(id, cx.now) && !has_answered(id), id)).collect();
         sources.sort_by_key(|(is_unable, _)| *is_unable);
         sources.retain(|(is_unable, id)| copying.asked.is_none_or(|(_, to, _)| !is_unable && to != *id));
         copying.asks_at = cx.now + IMAGE_PERIOD;
