@@ -192,8 +192,8 @@ dyn_o_mite:
   # One of: auto, plain, log
   replication: auto
 
-  # The size of the log's entries that are kept for other replicas, in memory and on disk. On disk it must also
-  # hold the writes between two RDB saves of the datastore.
+  # The size of the log's entries that are kept for other replicas, in memory and on disk. On disk it must
+  # also hold the writes between two RDB saves of the datastore.
   # Bytes, 1048576 to 1099511627776
   log_bytes_max: 268435456
 
