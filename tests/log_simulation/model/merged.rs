@@ -35,8 +35,8 @@ struct Step<'a> {
     found: Found,
     /// The steps that must come first, as bits.
     before: u64,
-    /// A concurrent change of the deadline may have a later stamp.
-    may_be_replaced: bool,
+    /// The concurrent changes of the deadline that may have a later stamp, as bits.
+    may_be_replaced_by: u64,
     /// The changes of the deadline whose stamps are certainly later, as bits.
     replaced_by: u64,
     /// The removals of elements that the request may not have seen, as bits.
@@ -203,7 +203,7 @@ impl<'a> Model<'a> {
                 change,
                 found,
                 before: 0,
-                may_be_replaced: false,
+                may_be_replaced_by: 0,
                 replaced_by: 0,
                 unseen_removals: 0,
             }));
@@ -217,7 +217,7 @@ impl<'a> Model<'a> {
                         || self.sees(one.request, later.request)
                 }
             };
-            let replaces = |one: &Step<'_>| {
+            let replaces = |(_, one): &(usize, &Step<'_>)| {
                 matches!(one.change, Change::Deadline(_))
                     && self.may_be_concurrent_and_later(one.request, later.request)
             };
@@ -232,8 +232,8 @@ impl<'a> Model<'a> {
             };
             let unseen_removals =
                 steps.iter().enumerate().filter(is_unseen_removal).map(|(number, _)| 1 << number).sum();
-            let may_be_replaced = steps.iter().any(replaces);
-            steps[at] = Step { before, may_be_replaced, replaced_by, unseen_removals, ..steps[at] };
+            let may_be_replaced_by = steps.iter().enumerate().filter(replaces).map(|(number, _)| 1 << number).sum();
+            steps[at] = Step { before, may_be_replaced_by, replaced_by, unseen_removals, ..steps[at] };
         }
         steps
     }
@@ -303,15 +303,16 @@ impl<'a> Model<'a> {
     }
 
     fn results(&self, step: &Step<'_>, done: u64, state: &State) -> Vec<State> {
+        let is_emptied = done & step.unseen_removals != 0 && !state.follows_expiry;
+        let may_be_skipped = state.key.deadline.is_some() || is_emptied && done & step.may_be_replaced_by != 0;
         let (kind, update) = match step.change {
             Change::Overwrite(..) => return vec![state.ended(false).changed(step.change, step.request)],
             // The stamps alone order deadlines. A replica that has the later one first never applies this one, also if that
             // has ended with a concurrent removal of the last element.
             Change::Deadline(_) if done & step.replaced_by != 0 => {
-                let is_emptied = done & step.unseen_removals != 0 && !state.follows_expiry;
                 return (state.key.deadline.is_some() || is_emptied).then(|| state.clone()).into_iter().collect();
             }
-            Change::Deadline(_) if step.may_be_replaced && state.key.deadline.is_some() => {
+            Change::Deadline(_) if step.may_be_replaced_by != 0 && may_be_skipped => {
                 return vec![state.clone().changed(step.change, step.request), state.clone()];
             }
             // A late extension restores the expired key.

@@ -195,3 +195,12 @@ fn a_connection_sees_its_own_writes_unless_it_fails_over() {
     history[1].may_fail_over = true;
     check_requests(OwnWrites, &history, &["Text other"], &["Text me"]);
 }
+
+#[test]
+fn a_deadline_that_may_be_the_earlier_one_can_end_with_a_concurrent_removal_of_the_last_element() {
+    let lines = |first| {
+        [first, "11 one 10 15 SADD b; PEXPIRE 800000 -> 1; 1", "11 one 20 25 SREM b -> 1", "11 one 30 35 SADD c -> 1"]
+    };
+    check(Conflicts, &lines("1 one 8 12 SADD a; PEXPIRE 600000 -> 1; 1"), &["Set a c", "Set a c @800012"], &["Set c"]);
+    check(Conflicts, &lines("1 one 16 18 SADD a; PEXPIRE 600000 -> 1; 1"), &["Set a c @600017"], &["Set a c @800012"]);
+}

@@ -1,5 +1,5 @@
-//! A batch with a client's script or a read of the functions, for a datastore that is out of memory. That refuses transactions, and a script cannot call
-//! another one. So the batch takes two steps:
+//! A batch with a client's script or a read of the functions, for a datastore that is out of memory. Such a datastore
+//! refuses transactions, and a script cannot call another one. So the batch takes two steps:
 //!
 //! 1. One script runs everything before the first such request, and writes an *open* marker.
 //! 2. Those requests follow as commands of their own, which the datastore judges as it would for any client. The commands
