@@ -122,6 +122,15 @@ impl Step<'_> {
     fn removes(&self) -> bool {
         matches!(self.change, Change::Update(_, Update::KeepLast(_) | Update::Remove(_) | Update::RemoveAny))
     }
+
+    /// Returns how many of a stream's last entries the step can tell from the earlier ones.
+    fn kept(&self) -> usize {
+        match self.change {
+            Change::Update(_, Update::KeepLast(count)) => *count,
+            _ if self.removes() => usize::MAX,
+            _ => 0,
+        }
+    }
 }
 
 impl<'a> Model<'a> {
@@ -282,7 +291,12 @@ impl<'a> Model<'a> {
             {
                 items.clear();
             }
-            Some(Value { kind: Type::Stream, items }) if !rest().any(Step::removes) => items.sort_unstable(),
+            // The order of the entries matters only as far as a trim can keep them.
+            Some(Value { kind: Type::Stream, items }) => {
+                let kept = rest().map(Step::kept).max().unwrap_or(0);
+                let unordered = items.len().saturating_sub(kept);
+                items[..unordered].sort_unstable();
+            }
             _ => {}
         }
         state
