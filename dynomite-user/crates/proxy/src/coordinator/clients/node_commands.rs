@@ -128,7 +128,7 @@ impl Coordinator {
                 state.write_level = self.control.switches.write_consistency();
                 // In RESP3 a subscriber can publish to itself, and such a message may still be on its way.
                 if is_other_version && state.begun.has_subscriptions() {
-                    taken = self.say_hello(client, Private::Reset(reply.to_vec()), now, effects);
+                    taken = self.say_hello(client, Private::Reset(reply.clone()), now, effects);
                 } else {
                     self.end_connection_state(client, effects);
                     self.answer(client, &reply, effects);
