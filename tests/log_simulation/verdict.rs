@@ -17,6 +17,8 @@ use crate::workload::{Key, Workload, wire};
 const PRINTED_MAX: usize = 3;
 /// Without a fault, the copies that a write has caused are made within this time.
 const SETTLING: u64 = 1000;
+/// A record is on the disk after at most so many milliseconds.
+const UNSYNCED: u64 = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -240,10 +242,19 @@ impl KeyCase<'_> {
         // A key that has expired before its extension has arrived may have had only one copy left.
         let (first, mut rules) = (self.key.history[0].began, self.key.rules);
         let mut may_vanish = may_be_extended_late(&history) && losses.has_any_since(first);
-        // The only replica of a datacenter cannot know that its host is a snapshot. Its writes are merged with the forgotten ones.
+        // The only replica of a datacenter serves without the others, also if its host is a snapshot, or if a power failure has
+        // taken its unsynced writes. Its later writes are merged with the forgotten ones.
         let forgets = |one: &Injected| {
             let rack = self.run.world.nodes[one.node].place.rack;
-            one.fault == Fault::Restore(Restored::Host) && one.at >= first && losses.is_only_rack(rack)
+            let is_unsynced = |request: &Request| {
+                !request.is_read() && (request.began..request.ended().saturating_add(UNSYNCED)).contains(&one.at)
+            };
+            losses.is_only_rack(rack)
+                && match one.fault {
+                    Fault::Restore(Restored::Host) => one.at >= first,
+                    Fault::PowerFailure => history.iter().any(is_unsynced),
+                    _ => false,
+                }
         };
         if self.run.injected.iter().any(forgets) {
             rules = Rules::Conflicts;
