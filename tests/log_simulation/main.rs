@@ -28,6 +28,8 @@ mod datastore;
 mod deletions;
 mod disk;
 #[cfg(test)]
+mod elements;
+#[cfg(test)]
 mod extensions;
 mod faults;
 mod features;

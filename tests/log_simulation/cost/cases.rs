@@ -3,6 +3,7 @@
 use dynomite_tests::resp::{request, words};
 
 use super::{Cause, check};
+use crate::histories::status;
 use crate::shards::ask;
 use crate::world::World;
 
@@ -55,11 +56,28 @@ fn cause_of_writes(racks: &[usize], members: usize, line: impl Fn(usize) -> Stri
 }
 
 #[test]
-fn concurrent_increments_copy_their_sorted_set_only_if_they_meet_in_one_member() {
+fn concurrent_increments_never_copy_their_sorted_set() {
     for command in ["ZADD {k}0 2", "ZADD {k}0 GT 2", "ZINCRBY {k}0 1"] {
         assert_eq!(cause_of_writes(&[1, 1], 3000, |number| format!("{command} m{number}")), None, "{command}");
+        assert_eq!(cause_of_writes(&[1, 1], 3000, |_| format!("{command} m")), None, "{command}");
     }
-    assert_eq!(cause_of_writes(&[1, 1], 3000, |_| "ZINCRBY {k}0 1 m".to_owned()), Some(Cause::WholeKeyCopies));
+}
+
+#[test]
+fn concurrent_pushes_copy_a_large_list_at_a_limited_rate() {
+    let mut world = start(&[1, 1]);
+    ask(&mut world, 0, 0, &format!("RPUSH k {}", "x".repeat(2 << 20)));
+    let images = |world: &World| (0..2).map(|at| status(world, at).counts.images_logged).sum::<u64>();
+    for number in 0..400 {
+        world.send(number % 2, number % 2, &words(&format!("RPUSH k {number}")));
+        world.run(if number % 2 == 0 { 1 } else { 49 });
+    }
+    assert!((4..=6).contains(&images(&world)), "{} images of 2 MB in ten seconds", images(&world));
+    // The last image does not wait for its turn.
+    world.run(1200);
+    let millis = world.wall_millis(0);
+    assert!(world.equal_racks(millis, |_| Ok(())).is_ok());
+    assert_eq!(cause(&mut world), None);
 }
 
 #[test]

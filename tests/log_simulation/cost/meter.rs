@@ -24,9 +24,9 @@ const REPAIR_PERIOD: u64 = 1000;
 
 /// The writes that replicas can merge in any order: by stamps, as sums, or member by member.
 const MERGED: &str = "set setex psetex setnx getset mset msetnx del unlink getdel incr decr incrby decrby hset hmset hsetnx hdel \
-    hincrby sadd srem spop zadd zrem zpopmin zpopmax xadd";
-/// The same, but the log copies the key today. These belong to `Cause::WholeKeyCopies`.
-const MERGED_BY_COPY: &str = "zincrby hincrbyfloat setbit pfadd";
+    hincrby sadd srem spop zadd zrem zpopmin zpopmax xadd setbit pfadd";
+/// The same, but concurrent ones may need a copy of their element.
+const MERGED_BY_ELEMENT: &str = "zincrby hincrbyfloat";
 const DUMPED: &str =
     "rename renamenx copy bitop sdiffstore sinterstore sunionstore zdiffstore zinterstore zunionstore zrangestore";
 /// The writer sends a script of its own for these, which belongs to `Cause::ScriptTexts`.
@@ -46,7 +46,7 @@ struct Key {
     rival_at: Option<u64>,
     /// A write on it depends on the order.
     is_ordered: bool,
-    is_merged_by_copy: bool,
+    is_merged_by_element: bool,
     /// The earliest times of the next copy for concurrent writes, and of the next one for a fault.
     copies_at: u64,
     repairs_at: u64,
@@ -188,15 +188,15 @@ impl Meter {
             bytes: grown(key.size.bytes.max(largest.bytes), share.bytes),
         };
         let is_conditional = |word: &[u8]| word.eq_ignore_ascii_case(b"gt") || word.eq_ignore_ascii_case(b"lt");
-        key.is_merged_by_copy |=
-            is_among(name, MERGED_BY_COPY) || name == "zadd" && request.arguments().skip(2).take(3).any(is_conditional);
-        key.is_ordered |= !is_among(name, MERGED) && !is_among(name, MERGED_BY_COPY);
+        key.is_merged_by_element |= is_among(name, MERGED_BY_ELEMENT)
+            || name == "zadd" && request.arguments().skip(2).take(3).any(is_conditional);
+        key.is_ordered |= !is_among(name, MERGED) && !is_among(name, MERGED_BY_ELEMENT);
         key.rival_at =
             key.last.replace((at, self.now)).filter(|(node, _)| *node != at).map(|(_, at)| at).or(key.rival_at);
         let (image, is_concurrent) =
             (self.shape.image(key.size), key.rival_at.is_some_and(|at| self.now - at < CONCURRENT));
-        if is_concurrent && key.is_merged_by_copy {
-            self.allowances[Cause::WholeKeyCopies as usize] += image;
+        if is_concurrent && key.is_merged_by_element {
+            self.needed += self.shape.image(share);
         }
         let period = COPY_PERIOD.max(key.size.bytes / COPY_BYTES);
         if is_concurrent && key.is_ordered && key.copies_at <= self.now {

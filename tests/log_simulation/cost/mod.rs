@@ -7,7 +7,7 @@
 //! | time | ten reports a second between any two replicas of a shard |
 //! | read | one execution, and the way to the replica and back |
 //! | write | the same, and one transfer and one execution for each further replica |
-//! | concurrent writes whose order matters | a copy of their key for each replica, at a limited rate |
+//! | concurrent writes whose order matters | a copy of their element for each replica, or of their key at a limited rate |
 //! | request near a fault | three times its bytes, for a relay and a repetition; and a copy of its key, at a limited rate |
 //! | lost datastore or log, new owner, outage beyond the log's size | one copy of all keys for each replica concerned |
 //!
@@ -32,7 +32,7 @@ const MEASURES: [&str; 4] = ["bytes between nodes", "datastore commands", "datas
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// RENAME, COPY, a STORE command, or concurrent writes of single members copy a whole key.
+    /// RENAME, COPY and the STORE commands copy a whole key.
     WholeKeyCopies,
     /// A datastore gets the text of a script with each call.
     ScriptTexts,

@@ -1,6 +1,8 @@
 //! The keys that may differ from those of the other replicas, and so need a copy. Operators know them as keys in doubt.
 //! Owns: the table, and its records. Every change that must outlast the process is recorded in the step that makes it.
 
+mod elements;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -9,6 +11,7 @@ use dynomite_base::Moment;
 use dynomite_protocol::Database;
 use smallvec::SmallVec;
 
+use crate::effect::elements::Element;
 use crate::effect::{Effect, Kind};
 use crate::message::{Content, Trouble};
 use crate::position::NodeId;
@@ -25,6 +28,10 @@ const GIVE_WAY: Duration = Duration::from_secs(1);
 pub struct DirtyKey {
     trouble: Trouble,
     since: Moment,
+    /// When it was last marked.
+    marked_at: Moment,
+    /// `Some`: only these elements differ, each since its time. The files do not have them.
+    elements: Option<BTreeMap<Element, Moment>>,
     /// The replicas that have no better value.
     lacking: SmallVec<[NodeId; 2]>,
     /// Until this time only this replica is asked, because a comparison has chosen it.
@@ -260,6 +267,8 @@ impl DirtyKeys {
             let dirty = DirtyKey {
                 trouble,
                 since: now,
+                marked_at: now,
+                elements: None,
                 lacking: SmallVec::new(),
                 source: None,
                 is_recorded,
@@ -277,6 +286,7 @@ impl DirtyKeys {
             self.keys.insert(Bytes::copy_from_slice(key), dirty);
             return true;
         };
+        dirty.on_mark(now);
         let is_news = dirty.trouble < trouble || is_recorded && !dirty.is_recorded;
         if dirty.trouble < trouble {
             // A value that was no better before may be better now.
@@ -369,7 +379,7 @@ impl DirtyKeys {
     }
 
     pub fn set_urgent(&mut self, key: &[u8]) {
-        self.change(key, |dirty| dirty.is_urgent = true);
+        self.change(key, |dirty| (dirty.is_urgent, dirty.elements) = (true, None));
     }
 
     pub fn set_source(&mut self, key: &[u8], source: NodeId, until: Moment) {

@@ -1,6 +1,7 @@
 //! An effect: a deterministic command that reads and writes one key, with what the merge must know about it.
 //! Owns: the encoding of effects in an entry. `forms` derives them from requests.
 
+pub mod elements;
 pub mod fields;
 pub mod forms;
 pub mod misses;
@@ -56,6 +57,8 @@ pub enum Kind {
     FieldProbe,
     /// The next effects belong to the database whose number is the probe. It has no command, and `Effects` does not return it.
     Select,
+    /// HSET or `ZADD XX` of one element, with the value that the origin had after the entry's `seen`. Since version 8.
+    ElementImage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -159,6 +162,10 @@ impl Effect {
         !matches!(self.head.kind, Kind::Flush | Kind::Message)
     }
 
+    pub fn is_image(&self) -> bool {
+        matches!(self.head.kind, Kind::Image | Kind::ElementImage)
+    }
+
     /// Returns true for an update that may create its key.
     #[inline]
     pub fn may_create(&self) -> bool {
@@ -191,8 +198,8 @@ impl Effect {
             Kind::HashPut | Kind::HashAdd => Some((2, 2, 0)),
             Kind::SortedPut => Some((2, 2, 1)),
             Kind::HashDelete | Kind::SetMember | Kind::SortedDelete => Some((2, 1, 0)),
-            Kind::Other => match Arguments::of(&self.command).next().and_then(find)?.name {
-                "hincrbyfloat" | "setbit" => Some((2, 2, 0)),
+            Kind::Other | Kind::ElementImage => match Arguments::of(&self.command).next().and_then(find)?.name {
+                "hincrbyfloat" | "hset" | "setbit" => Some((2, 2, 0)),
                 "zincrby" | "zadd" => Some((2 + forms::score_options(&self.command), 2, 1)),
                 "geoadd" => Some((2 + forms::score_options(&self.command), 3, 2)),
                 _ => None,

@@ -1,23 +1,24 @@
 //! The conflict rules: what a replica executes for an effect that is concurrent with effects that it has applied.
-//! Owns: the index of applied effects by key and element. It is built on demand, so entries without concurrency cost nothing.
+//! Owns: the index of the applied effects on one key, by class and element.
 
 mod life;
 mod trims;
+mod window;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
-use dynomite_base::Moment;
-use dynomite_protocol::Database;
 use smallvec::SmallVec;
 
+use crate::effect::elements::{Collection, Element};
 use crate::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED};
 use crate::entry::Entry;
 use crate::message::Trouble;
-use crate::position::{Origin, Stamp, Vector};
+use crate::position::{Origin, Stamp};
 use crate::rules::Rule;
 
 pub use life::Ending;
+pub use window::Window;
 
 /// The applied effects on one key.
 #[derive(Clone, Default)]
@@ -55,6 +56,8 @@ enum Class {
     SortedSet,
     Stream,
     Bits,
+    /// The registers of a HyperLogLog are maxima.
+    Registers,
     Other,
 }
 
@@ -65,16 +68,30 @@ fn class_of(effect: &Effect) -> Class {
             () if effect.is_named("setbit") => Class::Bits,
             () => Class::SortedSet,
         },
+        Kind::Other if effect.is_named("pfadd") => Class::Registers,
         Kind::Deadline => Class::Deadline,
         Kind::Add => Class::Counter,
         Kind::HashPut | Kind::HashDelete | Kind::HashAdd => Class::Hash,
         Kind::SetMember => Class::Set,
         Kind::SortedPut | Kind::SortedDelete => Class::SortedSet,
         Kind::StreamAdd => Class::Stream,
-        Kind::Other | Kind::Overwrite | Kind::Image | Kind::Flush | Kind::Message | Kind::FieldProbe | Kind::Select => {
-            Class::Other
-        }
+        Kind::Other | Kind::Overwrite | Kind::Flush | Kind::Message => Class::Other,
+        Kind::Image | Kind::ElementImage | Kind::FieldProbe | Kind::Select => Class::Other,
     }
+}
+
+/// Returns the type of the key whose fields or members an update writes, if their values can depend on the order.
+pub fn collection_of(effect: &Effect) -> Option<Collection> {
+    match class_of(effect) {
+        Class::Hash => Some(Collection::Hash),
+        Class::SortedSet => Some(Collection::SortedSet),
+        _ => None,
+    }
+}
+
+/// Returns true for an update whose result depends on the previous values of its elements.
+fn reads_elements(effect: &Effect) -> bool {
+    matches!(slot_of(effect), Slot::FieldIncrement | Slot::Unordered)
 }
 
 /// The writes of an element. Concurrent writes may give a key different types, whose elements have nothing in common.
@@ -130,12 +147,14 @@ pub struct Merged {
     pub setting: Setting,
     /// The result depends on the order of arrival.
     pub differs: bool,
+    /// Only the values of these elements do.
+    pub differing: Vec<Element>,
+    /// Only the encoding of a sparse HyperLogLog does.
+    pub may_differ_in_encoding: bool,
     /// The key has expired here too early.
     pub lacks: bool,
     /// The effect is skipped, but has begun a life without a deadline at its origin. So the key needs a probe all the same.
     pub is_skipped_creation: bool,
-    /// The deadline that the only effect sets must not end the key, because an entry that follows replaces it.
-    pub is_replaced_later: bool,
 }
 
 impl Merged {
@@ -176,7 +195,7 @@ impl History {
         self.lives.add(entry, effect);
         match effect.head.kind {
             Kind::Overwrite | Kind::Flush => self.overwritten = self.overwritten.max(stamp),
-            Kind::Image | Kind::FieldProbe => {}
+            Kind::Image | Kind::ElementImage | Kind::FieldProbe => {}
             _ => {
                 let changes = self.changes.get_or_insert_default();
                 let latest = &mut changes.latest[class_of(effect) as usize];
@@ -258,12 +277,7 @@ impl History {
         let has_later = |element: &[u8], slot: Slot| {
             changes.elements.get(element).is_some_and(|stamps| stamps[slot as usize] > stamp)
         };
-        let (overwriters, is_own_unordered) = (overwriters_of(&effect), matches!(slot_of(&effect), Slot::Unordered));
-        let has_other_order = |element: &[u8]| {
-            let changers = [Slot::FieldIncrement, overwriters].into_iter().filter(|_| is_own_unordered);
-            changers.chain([Slot::Unordered]).any(|slot| has_later(element, slot))
-        };
-        merged.differs |= effect.elements().any(has_other_order) && Rule::Doubt.holds();
+        let overwriters = overwriters_of(&effect);
         let kept = effect.keeping(|element| !has_later(element, overwriters) || !Rule::Skip.holds());
         let Some(effect) = kept.filter(|_| class != Class::Deadline) else {
             return Merged { is_skipped_creation: effect.head.probe == ABSENT && effect.may_create(), ..merged };
@@ -273,14 +287,35 @@ impl History {
         if effect.key == FUNCTIONS {
             merged.effects.extend(self.later(stamp, |later| Some(later.clone())).map(|(_, later)| (later, None)));
         }
-        if matches!(kind, Kind::HashPut | Kind::HashDelete)
-            && effect.elements().any(|field| has_later(field, Slot::FieldIncrement))
-        {
-            let is_overwritten = |field: &[u8]| effect.elements().any(|one| one == field);
-            let redo = |later: &Effect| later.keeping(is_overwritten).filter(|_| later.head.kind == Kind::HashAdd);
+        merged.may_differ_in_encoding = class == Class::Registers;
+        let Some(collection) = collection_of(&effect) else { return merged };
+        let is_read_later = |name: &[u8]| has_later(name, Slot::FieldIncrement) || has_later(name, Slot::Unordered);
+        if reads_elements(&effect) {
+            // Only integer increments commute with each other.
+            let has_other_order = |name: &&[u8]| {
+                if kind == Kind::HashAdd { has_later(name, Slot::Unordered) } else { is_read_later(name) }
+            };
+            let names = effect.elements().filter(has_other_order).filter(|_| Rule::Doubt.holds());
+            merged.differing = names.map(|name| Element::new(collection, name)).collect();
+        } else if effect.elements().any(is_read_later) {
+            let overwritten: HashSet<&[u8]> = effect.elements().collect();
+            let redo = |later: &Effect| {
+                let is_update = class_of(later) == class && reads_elements(later);
+                is_update.then(|| later.keeping(|name| overwritten.contains(name))).flatten()
+            };
             merged.effects.extend(self.later(stamp, redo).map(|(_, later)| (later, ending)));
         }
         merged
+    }
+
+    /// Returns true for an update that depends on the value of its only element, unless a later write has overwritten it, or the
+    /// key may have expired.
+    fn still_counts(&self, stamp: Stamp, update: &Effect, now: u64) -> bool {
+        let stamps = self.changes.as_ref().zip(update.elements().next()).and_then(|(all, name)| all.elements.get(name));
+        reads_elements(update)
+            && self.overwritten < stamp
+            && self.deadline.is_none_or(|deadline| now < deadline)
+            && stamps.is_some_and(|stamps| stamps[overwriters_of(update) as usize] < stamp)
     }
 
     /// Returns the selected effects with a greater stamp, in stamp order.
@@ -327,100 +362,11 @@ pub fn has_kept(here: i64, there: i64, setting: Setting) -> bool {
     there == ABSENT && here > ABSENT && setting.may_be_evicted && !setting.is_created
 }
 
-/// The histories of the keys of some applied entries. It may be cleared at any time.
-#[derive(Clone, Default)]
-pub struct Window {
-    /// A short key is in the table itself, so a lookup does not read the entry that it came from.
-    keys: HashMap<SmallVec<[u8; 24]>, History>,
-    /// The last flush of each database.
-    flushed: [Stamp; Database::COUNT_MAX as usize],
-    /// The first and the last entry of each stream that the histories contain.
-    covered: BTreeMap<Origin, (u64, u64)>,
-    effects: usize,
-    cleared_at: Moment,
-}
-
-impl Window {
-    /// Adds the applied entries that `seen` does not include. Returns false if there are none.
-    pub fn cover<'a>(
-        &mut self,
-        seen: &Vector,
-        applied: &Vector,
-        get: impl Fn(Origin, u64) -> Option<&'a Entry>,
-    ) -> bool {
-        let mut has_any = false;
-        for (origin, last) in applied.iter().filter(|(origin, last)| *last > seen.get(*origin)) {
-            has_any = true;
-            let first = seen.get(origin) + 1;
-            let (from, to) = self.covered.get(&origin).copied().unwrap_or((first, first - 1));
-            self.covered.insert(origin, (from.min(first), to.max(last)));
-            // The walk goes backwards, so that it ends at the first entry that was dropped.
-            (first..from).rev().map_while(|number| get(origin, number)).for_each(|entry| self.add(entry));
-            (to + 1..=last).rev().map_while(|number| get(origin, number)).for_each(|entry| self.add(entry));
-        }
-        has_any
-    }
-
-    fn add(&mut self, entry: &Entry) {
-        for effect in entry.effects() {
-            self.effects += 1;
-            match effect.head.kind {
-                Kind::Flush => {
-                    self.flushed[usize::from(effect.database.number())] = self.flushed(&effect).max(entry.stamp());
-                }
-                Kind::Message => {}
-                _ => self.keys.entry(SmallVec::from_slice(&effect.key)).or_default().add(entry, &effect),
-            }
-        }
-    }
-
-    /// Returns the stamp of the last flush of an effect's database.
-    pub fn flushed(&self, effect: &Effect) -> Stamp {
-        self.flushed[usize::from(effect.database.number())]
-    }
-
-    pub fn merge(&self, entry: &Entry, effect: Effect, now: u64) -> Merged {
-        let flushed = self.flushed(&effect);
-        let is_flushed = flushed > entry.stamp() && effect.key != FUNCTIONS;
-        let mut merged = match self.keys.get(&effect.key[..]) {
-            Some(history) => history.merge(entry, effect, now),
-            None => Merged::unopposed(entry, effect),
-        };
-        if is_flushed {
-            (merged.effects, merged.differs, merged.lacks) = Default::default();
-        }
-        // A concurrent flush explains a key that is missing.
-        if flushed != Stamp::default() {
-            merged.assume_concurrent();
-        }
-        merged
-    }
-
-    /// Returns the entry that has last set the deadline of an update's key, if the update has not seen it. The window must cover
-    /// that entry, too, since a later change that the update has seen may have replaced the deadline.
-    pub fn unseen_deadline(&self, entry: &Entry, update: &Effect) -> Option<(Origin, u64)> {
-        self.keys.get(&update.key[..]).filter(|_| update.may_create())?.lives.unseen_entry(entry)
-    }
-
-    /// Forgets the histories from time to time. Building them again takes a small part of that time.
-    pub fn clear_if_old(&mut self, now: Moment) {
-        if now.since(self.cleared_at).as_micros() > 500_000.max(5 * self.effects as u128) {
-            self.clear();
-            self.cleared_at = now;
-        }
-    }
-
-    pub fn clear(&mut self) {
-        self.keys.clear();
-        self.keys.shrink_to(1 << 16);
-        (self.covered, self.flushed, self.effects) = Default::default();
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::effect::Head;
+    use crate::position::Vector;
 
     /// The entry's stamp is its origin's number.
     fn write(origin: u64, kind: Kind, line: &str) -> (Entry, Effect) {
@@ -454,6 +400,28 @@ mod tests {
         ] {
             let (late, effect) = write(2, kind, line);
             assert_eq!(history.merge(&late, effect, 0).effects.len(), usize::from(is_executed), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_conflict_of_one_element_leaves_the_rest_of_its_key_alone() {
+        // The last two numbers count the executed effects, and the elements that need an image.
+        for (later, late, expected) in [
+            ((Kind::Other, "ZINCRBY key 1 a"), (Kind::SortedPut, "ZADD key 1 a 2 b"), (2, 0)),
+            ((Kind::Other, "ZADD key GT 1 a"), (Kind::SortedDelete, "ZREM key a"), (2, 0)),
+            ((Kind::Other, "HINCRBYFLOAT key a 1"), (Kind::HashPut, "HSET key a 1"), (2, 0)),
+            ((Kind::SortedPut, "ZADD key 1 a"), (Kind::Other, "ZINCRBY key 1 a"), (0, 0)),
+            ((Kind::HashAdd, "HINCRBY key a 1"), (Kind::HashAdd, "HINCRBY key a 1"), (1, 0)),
+            ((Kind::Other, "PFADD key a"), (Kind::Other, "PFADD key b"), (1, 0)),
+            ((Kind::Other, "ZINCRBY key 1 a"), (Kind::Other, "ZADD key NX 1 a 2 b"), (1, 1)),
+            ((Kind::HashAdd, "HINCRBY key a 1"), (Kind::Other, "HINCRBYFLOAT key a 1"), (1, 1)),
+            ((Kind::Other, "HINCRBYFLOAT key a 1"), (Kind::HashAdd, "HINCRBY key a 1"), (1, 1)),
+        ] {
+            let ((entry, effect), mut history) = (write(3, later.0, later.1), History::default());
+            history.add(&entry, &effect);
+            let (entry, effect) = write(2, late.0, late.1);
+            let merged = history.merge(&entry, effect, 0);
+            assert_eq!((merged.differs, (merged.effects.len(), merged.differing.len())), (false, expected), "{late:?}");
         }
     }
 

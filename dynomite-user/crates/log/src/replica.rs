@@ -23,6 +23,7 @@
 //! | `lacking`, `eviction` | keeps decisions from keys that the datastore lacks |
 //! | `audit`, `samples` | notices a datastore that has lost most of its keys |
 //! | `source`, `rebuild`, `copying`, `readings` | finds the source of all keys; gets and gives their values |
+//! | `elements`, `image_rate` | logs and applies images of single elements; limits the rate of those of whole keys |
 //! | `flush`, `retirement` | deletes the keys of the shard: for a client, and when other nodes own them |
 //! | `archive`, `replay`, `losses` | keeps files back to the datastore's last save, and applies them again; reports the writes that are lost all the same |
 //! | `witnesses` | makes sure that a shard is new |
@@ -34,6 +35,7 @@ mod audit;
 mod batches;
 mod copying;
 mod delivery;
+mod elements;
 mod ending;
 mod eviction;
 mod execute;
@@ -41,6 +43,7 @@ mod files;
 mod flight;
 mod flush;
 mod held;
+mod image_rate;
 mod insertions;
 mod lacking;
 mod libraries;
@@ -116,6 +119,7 @@ pub struct Replica {
     libraries: libraries::Libraries,
     listing: flush::Listing,
     copying: copying::Copying,
+    image_rate: image_rate::ImageRate,
     questions: readings::Questions,
     eviction: eviction::Eviction,
     audit: audit::Audit,

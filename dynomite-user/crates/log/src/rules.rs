@@ -25,6 +25,8 @@ pub enum Rule {
     Probe,
     /// The effects that an image does not contain are merged into it.
     ImageReplay,
+    /// The updates of an element that its image does not contain are repeated behind it.
+    ElementReplay,
     /// Of two images the later one counts.
     ImageOrder,
     /// The keys of a batch whose reply was lost need a copy.

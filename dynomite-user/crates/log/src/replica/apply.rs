@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dynomite_protocol::Database;
 use dynomite_protocol::resp::arguments::Arguments;
-use dynomite_protocol::resp::learned;
+use dynomite_protocol::resp::{encode, learned};
 
 use super::Replica;
 use super::flight::Flight;
@@ -39,7 +39,7 @@ pub struct Copy {
     pub extended_to: u64,
 }
 
-type Applied = Vec<(Arc<Entry>, Effect)>;
+pub type Applied = Vec<(Arc<Entry>, Effect)>;
 
 impl Replica {
     pub(super) fn plan_entries(&mut self, flight: &mut Flight, cx: &mut Context) {
@@ -84,7 +84,7 @@ impl Replica {
         let is_concurrent = self.cover(entry, &reached);
         // Entries that are concurrent with this one were dropped.
         let is_unmergeable = !entry.seen.includes(self.store.floor());
-        let mut copies = Vec::new();
+        let (mut copies, mut elements) = (Vec::new(), Vec::new());
         self.replay.on_entry(self.streams.is_new(entry));
         for effect in entry.effects() {
             let is_replaced = self.is_replaced_later(entry, &effect, cx);
@@ -98,8 +98,12 @@ impl Replica {
                     }
                 }
                 Kind::Flush => self.plan_flush(entry, &effect, &reached, flight, cx),
-                Kind::Image if is_unmergeable => flight.steps.push(Step::Raise(effect.key, Trouble::Differs)),
+                Kind::Image | Kind::ElementImage if is_unmergeable => {
+                    flight.steps.push(Step::Raise(effect.key, Trouble::Differs));
+                }
+                Kind::ElementImage => elements.push(effect),
                 Kind::Image => {
+                    self.image_rate.on_image(&effect, cx.now);
                     let deadline = if is_replaced { Some(FAR.cast_unsigned()) } else { effect.head.deadline };
                     copies.push(Copy { deadline, restore: effect, trouble: None, extended_to: 0 });
                 }
@@ -113,7 +117,9 @@ impl Replica {
                         true => self.merge(entry, effect, &reached, cx),
                         false => Merged::unopposed(entry, effect),
                     };
-                    merged.is_replaced_later = is_replaced && merged.effects.len() == 1;
+                    if let ([(only, _)], true) = (&mut merged.effects[..], is_replaced) {
+                        only.command = with_far_deadline(&only.command);
+                    }
                     cx.counts.conflicts += u64::from(merged.setting.is_concurrent);
                     // The datastore has writes that the origin has not seen, and whose entries are gone.
                     if is_unmergeable || meets_unlogged {
@@ -132,10 +138,13 @@ impl Replica {
         if !copies.is_empty() {
             self.plan_restores(copies, &entry.seen, Some(entry), flight, cx);
         }
+        if !elements.is_empty() {
+            self.plan_element_images(entry, &elements, &reached, flight, cx);
+        }
     }
 
     /// Adds the applied entries that this one has not seen to the window. Returns false if there are none.
-    fn cover(&mut self, entry: &Entry, reached: &Vector) -> bool {
+    pub(super) fn cover(&mut self, entry: &Entry, reached: &Vector) -> bool {
         let Replica { window, store, election, .. } = self;
         window.cover(&entry.seen, reached, |origin, number| election.entry(store, origin, number).map(|entry| &**entry))
     }
@@ -168,6 +177,8 @@ impl Replica {
             let key = effect.key.clone();
             if effect.head.kind == Kind::Image {
                 flight.steps.push(Step::Raise(key, Trouble::Differs));
+            } else if effect.head.kind == Kind::ElementImage {
+                flight.raise_elements(&effect);
             } else if other.stamp() > entry.stamp() {
                 let mut merged = Merged::unopposed(&other, effect);
                 merged.assume_concurrent();
@@ -184,23 +195,25 @@ impl Replica {
             flight.steps.push(Step::Raise(key.clone(), Trouble::Lacks));
         }
         let bare = flight.batch.select_for(key);
-        for (number, Merged { effects, setting, is_skipped_creation, is_replaced_later, .. }) in
-            sequence.iter().enumerate()
-        {
+        for (number, Merged { effects, setting, is_skipped_creation, .. }) in sequence.iter().enumerate() {
             if *is_skipped_creation {
                 flight.batch.push_words(&[b"PEXPIRETIME", bare]);
                 flight.steps.push(Step::Probe { key: key.clone(), there: ABSENT, setting: *setting, extension: None });
             }
             for (at, (effect, ending)) in effects.iter().enumerate() {
                 let behind = effects[at + 1..].iter().chain(sequence[number + 1..].iter().flat_map(|one| &one.effects));
-                let keeps_alive =
-                    (effect.head.deadline.is_some() || ending.is_some()) && is_extended(behind) || *is_replaced_later;
+                let keeps_alive = (effect.head.deadline.is_some() || ending.is_some()) && is_extended(behind);
                 self.plan_effect((key, bare), (effect, ending.filter(|_| !keeps_alive)), *setting, keeps_alive, flight);
             }
         }
         if sequence.iter().any(|merged| merged.differs) {
             flight.steps.push(Step::Raise(key.clone(), Trouble::Differs));
+        } else if sequence.iter().any(|merged| merged.may_differ_in_encoding) {
+            flight.batch.push_words(&[b"GETRANGE", bare, b"4", b"4"]);
+            flight.steps.push(Step::Encoding(key.clone()));
         }
+        let differing = sequence.iter().flat_map(|merged| &merged.differing);
+        flight.steps.extend(differing.map(|element| Step::RaiseElement(key.clone(), element.clone())));
         if key == FUNCTIONS {
             self.libraries.invalidate();
         }
@@ -241,9 +254,7 @@ impl Replica {
         }
         flight.within_life(key, ending, |flight| {
             if keeps_alive && effect.head.deadline.is_some() {
-                let mut words: Vec<&[u8]> = Arguments::of(&effect.command).collect();
-                words.pop();
-                flight.batch.push_words(&[&words[..], &[FAR.to_string().as_bytes()]].concat());
+                flight.batch.push(&with_far_deadline(&effect.command));
             } else {
                 flight.batch.push(&effect.command_for_datastore());
             }
@@ -281,9 +292,8 @@ impl Replica {
     }
 
     /// The same for each of these keys. A flush counts as the deletion of each.
-    fn effects_by_key(&self, from: &Vector, to: &Vector, keys: &[Copy]) -> BTreeMap<Bytes, Applied> {
-        let mut by_key: BTreeMap<Bytes, Applied> =
-            keys.iter().map(|copy| (copy.restore.key.clone(), Vec::new())).collect();
+    pub(super) fn effects_by_key(&self, from: &Vector, to: &Vector, keys: &[Bytes]) -> BTreeMap<Bytes, Applied> {
+        let mut by_key: BTreeMap<Bytes, Applied> = keys.iter().map(|key| (key.clone(), Vec::new())).collect();
         let selects = |effect: &Effect| match effect.head.kind {
             Kind::Message => false,
             kind => kind == Kind::Flush || by_key.contains_key(&effect.key),
@@ -311,14 +321,15 @@ impl Replica {
         cx: &mut Context,
     ) {
         let reached = self.reached(&flight.applied);
-        let missing = self.effects_by_key(taken, &reached, &copies);
+        let keys: Vec<Bytes> = copies.iter().map(|copy| copy.restore.key.clone()).collect();
+        let missing = self.effects_by_key(taken, &reached, &keys);
         let mut common = taken.clone();
         missing.values().flatten().for_each(|(entry, _)| common.meet(&entry.seen));
-        let mut contained = self.effects_by_key(&common, taken, &copies);
+        let mut contained = self.effects_by_key(&common, taken, &keys);
         // As in the window, a deadline needs the effects that are concurrent with it.
         if contained.values().flatten().any(|(_, effect)| effect.head.deadline.is_some()) {
             contained.values().flatten().for_each(|(entry, _)| common.meet(&entry.seen));
-            contained = self.effects_by_key(&common, taken, &copies);
+            contained = self.effects_by_key(&common, taken, &keys);
         }
         for Copy { restore, deadline, trouble, extended_to } in copies {
             let (key, missing) = (restore.key.clone(), &missing[&restore.key]);
@@ -356,7 +367,7 @@ impl Replica {
             let mut history = History::default();
             contained[&key].iter().for_each(|(entry, effect)| history.add(entry, effect));
             let mut sequence = Vec::new();
-            for (entry, effect) in missing.iter().filter(|(_, effect)| effect.head.kind != Kind::Image) {
+            for (entry, effect) in missing.iter().filter(|(_, effect)| !effect.is_image()) {
                 sequence.push(history.merge(entry, effect.clone(), cx.wall_micros / 1000));
                 history.add(entry, effect);
             }
@@ -372,8 +383,18 @@ impl Replica {
                 flight.steps.push(Step::Ignored);
             }
             self.plan_merged(&key, &sequence, flight, cx);
+            // The copy has undone the images of elements that it lacks.
+            missing.iter().for_each(|(_, effect)| flight.raise_elements(effect));
         }
     }
+}
+
+/// Replaces the deadline that is the last word of a command.
+fn with_far_deadline(command: &[u8]) -> Bytes {
+    let (mut words, mut changed): (Vec<&[u8]>, _) = (Arguments::of(command).collect(), Vec::new());
+    words.pop();
+    encode::command(&[&words[..], &[FAR.to_string().as_bytes()]].concat(), &mut changed);
+    changed.into()
 }
 
 /// Returns true if this replica applies an effect. An entry of a larger shard has effects for each of its parts.

@@ -9,6 +9,7 @@ use dynomite_protocol::resp::encode;
 use super::Replica;
 use super::apply::Copy;
 use super::flight::Flight;
+use super::image_rate::image_delay;
 use super::readings::{Dump, push_image, read_dump};
 use super::steps::Step;
 use crate::batch::Frames;
@@ -20,9 +21,6 @@ use crate::peers::HEARD_FOR;
 use crate::position::{NodeId, Vector};
 use crate::view::View;
 
-/// A replica logs an image this long after its key has become dirty, and a turn later for each replica before it. Usually only one does.
-const IMAGE_DELAY: Duration = Duration::from_millis(150);
-const IMAGE_TURN: Duration = Duration::from_millis(120);
 /// The dirty keys are searched for due images so often.
 const IMAGE_PERIOD: Duration = Duration::from_millis(20);
 /// The number of keys in one batch adapts, so that their values have about this size.
@@ -305,9 +303,9 @@ impl Replica {
     /// Returns the keys whose images this replica is to log now.
     pub(super) fn due_images<'a>(&'a self, view: &'a View) -> impl Iterator<Item = &'a Bytes> {
         let is_due = self.dirty.count(Trouble::Differs) > 0 && self.copying.images_at <= view.now;
-        let delay = if is_due { IMAGE_DELAY + IMAGE_TURN * view.rank() } else { Duration::ZERO };
-        let due = self.dirty.iter().take_while(move |_| is_due).filter(move |(_, dirty)| {
-            dirty.trouble() == Trouble::Differs && (dirty.is_urgent() || view.now.since(dirty.since()) >= delay)
+        let delay = if is_due { image_delay(view) } else { Duration::ZERO };
+        let due = self.dirty.iter().take_while(move |_| is_due).filter(move |(key, dirty)| {
+            dirty.trouble() == Trouble::Differs && self.image_rate.is_due(key, dirty, delay, view)
         });
         due.map(|(key, _)| key)
     }
@@ -326,11 +324,13 @@ impl Replica {
         if due.is_empty() || must_wait || is_decision && !self.may_decide(flight) {
             return false;
         }
-        flight.imaged = due;
-        for key in &flight.imaged {
-            push_image(key, &mut flight.batch, cx);
+        for key in &due {
+            if !self.plan_element_reads(key, flight, cx) {
+                push_image(key, &mut flight.batch, cx);
+            }
             encode::bulk(key, &mut flight.written);
         }
+        flight.imaged = due;
         (flight.has_writes, flight.term) = (true, self.election.led_term().filter(|_| is_decision));
         true
     }
@@ -343,6 +343,10 @@ impl Replica {
         cx: &mut Context,
     ) {
         for key in &flight.imaged {
+            if let Some(elements) = flight.elements.get(key) {
+                self.complete_element_reads(key, elements, replies, effects, cx);
+                continue;
+            }
             let value = read_dump(key, replies).filter(|_| self.dirty.trouble(key) == Some(Trouble::Differs));
             let Some((dump, deadline)) = value.filter(|_| !self.audit.doubts_absence()) else { continue };
             // The image of an evicted key would delete it everywhere.
@@ -355,6 +359,7 @@ impl Replica {
             Head { kind: Kind::Image, deadline, ..restore.head }.write(&restore.command, effects);
             move_into(restore.database, effects, start);
             cx.counts.images_logged += 1;
+            self.image_rate.on_image(&restore, cx.now);
             // Further urgent images precede the calls, too.
             if self.dirty.get(key).is_some_and(|dirty| dirty.is_urgent()) {
                 self.copying.images_at = cx.now;

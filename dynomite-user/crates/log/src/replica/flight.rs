@@ -1,5 +1,7 @@
 //! A batch with everything that its replies need.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use dynomite_base::Moment;
 use dynomite_protocol::Database;
@@ -12,6 +14,7 @@ use super::steps::Step;
 use crate::batch::Batch;
 use crate::call::Failure;
 use crate::context::{Context, Event};
+use crate::effect::elements::Element;
 use crate::entry::Term;
 use crate::marker::Marker;
 use crate::position::{Origin, Vector};
@@ -26,6 +29,8 @@ pub struct Flight {
     pub readings: Vec<Reading>,
     /// The keys of which this replica logs an image.
     pub imaged: Vec<Bytes>,
+    /// For some of them, the only elements that it reads, and whether it reads their deadlines.
+    pub elements: BTreeMap<Bytes, Vec<(Element, bool)>>,
     pub jobs: Vec<Running>,
     /// The committed entries that the datastore has after the batch.
     pub applied: Vector,

@@ -88,6 +88,7 @@ impl Replica {
             libraries: Default::default(),
             listing: Default::default(),
             copying: Default::default(),
+            image_rate: Default::default(),
             questions: Default::default(),
             eviction: Default::default(),
             audit: Default::default(),

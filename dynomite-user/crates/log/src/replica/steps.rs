@@ -9,12 +9,15 @@ use super::flight::Flight;
 use super::readings::dump_of;
 use crate::batch::Frames;
 use crate::context::Context;
+use crate::effect::elements::Element;
 use crate::effect::forms::is_repeated_change;
 use crate::effect::{ABSENT, UNPROBED, integer};
 use crate::merge::{Setting, has_kept, judge_probe, may_have_expired};
 use crate::message::{Image, Trouble};
 
-/// The use of the next reply. `Raise` and `Flushed` have none.
+const DENSE: &[u8] = b"$1\r\n\0\r\n";
+
+/// The use of the next reply. `Raise`, `RaiseElement` and `Flushed` have none.
 #[derive(Clone)]
 pub enum Step {
     Ignored,
@@ -44,6 +47,11 @@ pub enum Step {
     /// The datastore may have a newer value than this one of the source. The step has two replies: the deadline and the dump.
     Compared(Image),
     Raise(Bytes, Trouble),
+    RaiseElement(Bytes, Element),
+    /// The element has the value of an image.
+    ElementRestored(Bytes, Element),
+    /// The reply has the byte with the encoding of a HyperLogLog, which has got its elements in another order than elsewhere.
+    Encoding(Bytes),
     /// Keys are deleted by a flush, or because other nodes own them.
     Deleted,
     Flushed(Database),
@@ -86,7 +94,8 @@ impl Replica {
 
     pub(super) fn complete_steps(&mut self, flight: &Flight, replies: &mut Frames<'_>, cx: &mut Context) {
         for step in &flight.steps {
-            let reply = if let Step::Raise(..) | Step::Flushed(_) = step { &[] } else { replies.take_one() };
+            let has_reply = !matches!(step, Step::Raise(..) | Step::RaiseElement(..) | Step::Flushed(_));
+            let reply = if has_reply { replies.take_one() } else { &[] };
             let is_error = reply.starts_with(b"-");
             match step {
                 Step::Ignored => {}
@@ -150,6 +159,12 @@ impl Replica {
                     }
                 }
                 Step::Raise(key, trouble) => self.mark_dirty(key, *trouble, cx),
+                Step::RaiseElement(key, element) => self.mark_element(key, element, cx),
+                Step::ElementRestored(key, _) if is_error => self.mark_dirty(key, Trouble::Differs, cx),
+                Step::ElementRestored(key, element) => self.dirty.clear_element(key, element, &mut cx.out.records),
+                // Equal registers have only one dense form. A sparse one has at most a few kilobytes.
+                Step::Encoding(_) if reply == DENSE => {}
+                Step::Encoding(key) => self.mark_dirty(key, Trouble::Differs, cx),
                 Step::Deleted if is_error => self.lose_wholeness("its datastore refuses a flush", cx),
                 Step::Flushed(database) => self.dirty.on_flush(*database, &mut cx.out.records),
                 Step::Deleted => cx.waiters.touch_all(),

@@ -113,7 +113,7 @@ impl Replica {
                 Kind::Flush => self.lose_wholeness("a flush of its datastore was not confirmed", cx),
                 Kind::Message => {}
                 // The image has cleaned the key here, and no other replica gets it.
-                Kind::Image => self.mark_dirty(&effect.key, Trouble::Differs, cx),
+                Kind::Image | Kind::ElementImage => self.mark_dirty(&effect.key, Trouble::Differs, cx),
                 _ => self.mark_dirty(&effect.key, Trouble::Tainted, cx),
             }
         }

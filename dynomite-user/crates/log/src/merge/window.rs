@@ -1,0 +1,113 @@
+//! The index of the applied effects by key. It is built on demand, so entries without concurrency cost nothing.
+
+use std::collections::{BTreeMap, HashMap};
+
+use dynomite_base::Moment;
+use dynomite_protocol::Database;
+use smallvec::SmallVec;
+
+use super::{History, Merged};
+use crate::effect::{Effect, FUNCTIONS, Kind};
+use crate::entry::Entry;
+use crate::position::{Origin, Stamp, Vector};
+
+/// The histories of the keys of some applied entries. It may be cleared at any time.
+#[derive(Clone, Default)]
+pub struct Window {
+    /// A short key is in the table itself, so a lookup does not read the entry that it came from.
+    keys: HashMap<SmallVec<[u8; 24]>, History>,
+    /// The last flush of each database.
+    flushed: [Stamp; Database::COUNT_MAX as usize],
+    /// The first and the last entry of each stream that the histories contain.
+    covered: BTreeMap<Origin, (u64, u64)>,
+    effects: usize,
+    cleared_at: Moment,
+}
+
+impl Window {
+    /// Adds the applied entries that `seen` does not include. Returns false if there are none.
+    pub fn cover<'a>(
+        &mut self,
+        seen: &Vector,
+        applied: &Vector,
+        get: impl Fn(Origin, u64) -> Option<&'a Entry>,
+    ) -> bool {
+        let mut has_any = false;
+        for (origin, last) in applied.iter().filter(|(origin, last)| *last > seen.get(*origin)) {
+            has_any = true;
+            let first = seen.get(origin) + 1;
+            let (from, to) = self.covered.get(&origin).copied().unwrap_or((first, first - 1));
+            self.covered.insert(origin, (from.min(first), to.max(last)));
+            // The walk goes backwards, so that it ends at the first entry that was dropped.
+            (first..from).rev().map_while(|number| get(origin, number)).for_each(|entry| self.add(entry));
+            (to + 1..=last).rev().map_while(|number| get(origin, number)).for_each(|entry| self.add(entry));
+        }
+        has_any
+    }
+
+    fn add(&mut self, entry: &Entry) {
+        for effect in entry.effects() {
+            self.effects += 1;
+            match effect.head.kind {
+                Kind::Flush => {
+                    self.flushed[usize::from(effect.database.number())] = self.flushed(&effect).max(entry.stamp());
+                }
+                Kind::Message => {}
+                _ => self.keys.entry(SmallVec::from_slice(&effect.key)).or_default().add(entry, &effect),
+            }
+        }
+    }
+
+    /// Returns the stamp of the last flush of an effect's database.
+    pub fn flushed(&self, effect: &Effect) -> Stamp {
+        self.flushed[usize::from(effect.database.number())]
+    }
+
+    pub fn merge(&self, entry: &Entry, effect: Effect, now: u64) -> Merged {
+        let flushed = self.flushed(&effect);
+        let is_flushed = flushed > entry.stamp() && effect.key != FUNCTIONS;
+        let mut merged = match self.keys.get(&effect.key[..]) {
+            Some(history) => history.merge(entry, effect, now),
+            None => Merged::unopposed(entry, effect),
+        };
+        if is_flushed {
+            merged = Merged {
+                setting: merged.setting,
+                is_skipped_creation: merged.is_skipped_creation,
+                ..Merged::default()
+            };
+        }
+        // A concurrent flush explains a key that is missing.
+        if flushed != Stamp::default() {
+            merged.assume_concurrent();
+        }
+        merged
+    }
+
+    /// Returns the entry that has last set the deadline of an update's key, if the update has not seen it. The window must cover
+    /// that entry, too, since a later change that the update has seen may have replaced the deadline.
+    pub fn unseen_deadline(&self, entry: &Entry, update: &Effect) -> Option<(Origin, u64)> {
+        self.keys.get(&update.key[..]).filter(|_| update.may_create())?.lives.unseen_entry(entry)
+    }
+
+    /// Returns true if an applied update of one element is a part of the key's value here, and so may be repeated behind an image
+    /// of that element. The window must cover the update's entry.
+    pub fn still_counts(&self, entry: &Entry, update: &Effect, now: u64) -> bool {
+        let counts = |history: &History| history.still_counts(entry.stamp(), update, now);
+        self.flushed(update) < entry.stamp() && self.keys.get(&update.key[..]).is_some_and(counts)
+    }
+
+    /// Forgets the histories from time to time. Building them again takes a small part of that time.
+    pub fn clear_if_old(&mut self, now: Moment) {
+        if now.since(self.cleared_at).as_micros() > 500_000.max(5 * self.effects as u128) {
+            self.clear();
+            self.cleared_at = now;
+        }
+    }
+
+    pub fn clear(&mut self) {
+        self.keys.clear();
+        self.keys.shrink_to(1 << 16);
+        (self.covered, self.flushed, self.effects) = Default::default();
+    }
+}
