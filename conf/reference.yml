@@ -192,10 +192,15 @@ dyn_o_mite:
   # One of: auto, plain, log
   replication: auto
 
-  # The size of the log's entries that are kept for other replicas, in memory and on disk. On disk it must
-  # also hold the writes between two RDB saves of the datastore.
-  # Bytes, 1048576 to 1099511627776
-  log_bytes_max: 268435456
+  # The memory of the log, for the entries that other replicas lack and for their keys. On disk this size must
+  # hold the writes between two RDB saves of the datastore.
+  # Bytes, 1048576 to 1099511627776. Live
+  # log_bytes_max: 268435456
+
+  # The size up to which the log's files keep entries for an absent replica. Unset: log_bytes_max if that is
+  # set, and otherwise 8 GB. The log never takes more than half of the room that its file system has for it.
+  # Bytes, 1048576 to 1125899906842624. Live
+  # log_disk_bytes_max: 8589934592
 
   # Where the node saves its log or hints, the members, their tokens and the cluster identity. Hints are saved
   # within a second. If unset, the node uses systemd's StateDirectory=, or else only memory: a stopping node
@@ -212,9 +217,9 @@ dyn_o_mite:
   hints_age_max: 10800000
 
   # How many keys the node copies in a second when its datastore has missed writes. A higher rate finishes
-  # sooner, but slows clients more.
+  # sooner, but slows clients more. With the log the default is 100000.
   # 1 to 10000000
-  heal_keys_per_second: 25000
+  # heal_keys_per_second: 25000
 
   # The share of the datastores' time for the comparison of replicas that runs every ten minutes. `dynomite
   # admin repair` takes a quarter. Only key names and digests cross the network. 0: no periodic comparison.

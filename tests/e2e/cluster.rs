@@ -25,6 +25,7 @@ mod log_convergence;
 mod log_digits;
 mod log_histories;
 mod log_losses;
+mod log_outages;
 mod log_refusals;
 mod log_removals;
 mod log_rings;

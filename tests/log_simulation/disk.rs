@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use dynomite_log::record::Recovered;
-use dynomite_log::{FileChange, Vector};
+use dynomite_log::{FileChange, FilePiece, Vector};
 
 use crate::world::World;
 
@@ -35,12 +35,22 @@ impl Files {
         }
     }
 
-    pub fn read_all(&self, shard: u64) -> Recovered {
+    fn of(&self, shard: u64) -> impl DoubleEndedIterator<Item = &File> {
+        [&self.1, &self.0].into_iter().filter_map(move |files| files.get(&shard)).flatten()
+    }
+
+    pub fn read_last(&self, shard: u64, count: usize) -> Recovered {
         let mut recovered = Recovered::default();
-        for File(bytes, ..) in [&self.1, &self.0].into_iter().filter_map(|files| files.get(&shard)).flatten() {
+        for File(bytes, ..) in self.of(shard).skip(self.of(shard).count().saturating_sub(count)) {
             recovered.read(bytes).expect("a known format");
         }
         recovered
+    }
+
+    pub fn piece(&self, shard: u64, piece: FilePiece) -> &[u8] {
+        let file = self.of(shard).nth_back(piece.age as usize);
+        let rest = file.and_then(|File(bytes, ..)| bytes.get(piece.offset as usize..)).unwrap_or_default();
+        &rest[..rest.len().min(FilePiece::BYTES_MAX)]
     }
 
     pub fn read(&mut self) -> Vec<Recovered> {

@@ -138,8 +138,8 @@ fn a_leader_that_returns_without_its_log_repeats_no_write_of_such_a_key() {
     }
 }
 
-/// The log overflows after this request, so the old leader is rebuilt at its return. Returns the lock's value.
-fn lock_after_overflow(line: &str) -> String {
+/// The log overflows after this request, so the old leader copies keys at its return, or is rebuilt. Returns the lock's value.
+fn lock_after_overflow(line: &str, is_rebuilt: bool) -> String {
     let (mut world, leader, follower) = extend_too_late(600_000);
     world.run(3000);
     world.bytes_max = 2 << 20;
@@ -159,17 +159,22 @@ fn lock_after_overflow(line: &str) -> String {
     for _ in 0..world.bytes_max / (1 << 20) + 4 {
         assert_eq!(ask(&mut world, follower, follower, &line), "+OK\r\n");
     }
+    if is_rebuilt {
+        crate::outages::overflow_keys(&mut world, follower);
+    }
     world.start(leader);
     world.run(8000);
-    assert_eq!(world.nodes[leader].writer.as_ref().unwrap().status().counts.rebuilds, 1);
+    assert_eq!(world.nodes[leader].writer.as_ref().unwrap().status().counts.rebuilds, u64::from(is_rebuilt));
     assert!(world.is_settled(true));
     ask(&mut world, follower, follower, "GET lock")
 }
 
 #[test]
 fn a_lock_survives_the_rebuild_of_its_only_replica_unless_it_was_flushed() {
-    assert_eq!(lock_after_overflow("SET other 1"), "$5\r\nfirst\r\n");
-    assert_eq!(lock_after_overflow("FLUSHALL"), "$-1\r\n");
+    for is_rebuilt in [true, false] {
+        assert_eq!(lock_after_overflow("SET other 1", is_rebuilt), "$5\r\nfirst\r\n");
+        assert_eq!(lock_after_overflow("FLUSHALL", is_rebuilt), "$-1\r\n");
+    }
 }
 
 #[test]

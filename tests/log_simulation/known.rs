@@ -7,7 +7,6 @@ use crate::cost::Cause;
 use crate::faults::Fault;
 use crate::features::Feature;
 use crate::model::Request;
-use crate::progress::Attempt;
 use crate::schedule::Run;
 use crate::verdict::{KeyCase, Kind};
 
@@ -25,31 +24,9 @@ pub struct Known {
 pub struct Evidence<'a> {
     pub run: &'a Run,
     pub key: Option<&'a KeyCase<'a>>,
-    pub attempt: Option<&'a Attempt>,
 }
 
 pub const KNOWN: &[Known] = &[
-    Known {
-        name: "earlier write wins after an overflow",
-        description: "Both sides of a partition write a key, one log overflows, and the writes are not merged by their stamps.",
-        kinds: &[Kind::Value],
-        applies: |evidence| evidence.has(Feature::Overflow) && evidence.is_written_on_both_sides(),
-        example: Some((&[Feature::Overflow], &[Fault::CutDatacenter], 0)),
-    },
-    Known {
-        name: "full log holds up writes",
-        description: "A log that an outage has filled delays or refuses writes, also at `dc_one`.",
-        kinds: &[Kind::Progress],
-        applies: |evidence| evidence.has(Feature::Overflow) && evidence.is_slow_or("log is full"),
-        example: Some((&[Feature::Overflow], &[Fault::CutDatacenter], 0)),
-    },
-    Known {
-        name: "datacenter serves nothing after an overflow",
-        description: "The replicas that have served during an outage are rebuilt when it ends, and their requests wait or fail.",
-        kinds: &[Kind::Progress],
-        applies: |evidence| evidence.attempt.is_some_and(|one| evidence.run.timeline.waits_for_overflowed(one)),
-        example: Some((&[Feature::Overflow, Feature::OwnKeys], &[Fault::CutDatacenter], 0)),
-    },
     Known {
         name: "flushed datastore serves until it is noticed",
         description: "A flush is noticed after a second, and never if it leaves half of the keys, takes few, or may be an eviction.",
@@ -63,7 +40,6 @@ pub const KNOWN: &[Known] = &[
         "A datastore gets a script's text with each call.",
         &[Kind::Cost(Cause::ScriptTexts)],
     ),
-    cost("keys are copied twice", "A rebuild copies each key twice.", &[Kind::Cost(Cause::DoubleCopies)]),
 ];
 
 /// The check of the cost has its own conditions: it names a cause only if that cause's allowance covers the excess.
@@ -76,15 +52,6 @@ pub fn find(kind: Kind, evidence: &Evidence<'_>) -> Option<&'static Known> {
 }
 
 impl Evidence<'_> {
-    fn has(&self, feature: Feature) -> bool {
-        self.run.features.has(feature)
-    }
-
-    /// Returns true for a slow reply, and for an error with this text.
-    fn is_slow_or(&self, text: &str) -> bool {
-        self.attempt.is_some_and(|attempt| attempt.error.as_ref().is_none_or(|error| error.contains(text)))
-    }
-
     /// Returns true if the key was in use before a fault of this kind.
     fn key_precedes(&self, fault: Fault) -> bool {
         let first = self.key.map_or(u64::MAX, |case| case.key.history[0].began);
@@ -100,15 +67,5 @@ impl Evidence<'_> {
         let last = self.key.and_then(|case| case.key.history.iter().map(Request::ended).max()).unwrap_or(u64::MAX);
         all().map(|status| status.counts.shortfalls).sum::<u64>() == (flushes().count() * shards) as u64
             && flushes().all(|at| last.saturating_add(1000) < at)
-    }
-
-    /// Returns true if two nodes have written the key, and the cluster had a fault meanwhile.
-    fn is_written_on_both_sides(&self) -> bool {
-        self.key.is_some_and(|case| {
-            let history = &case.key.history;
-            let last = history.iter().map(|request| request.began).max().unwrap_or(0);
-            history.iter().any(|request| request.node != history[0].node)
-                && self.run.timeline.calm_since(last).is_none_or(|since| since > history[0].began)
-        })
     }
 }

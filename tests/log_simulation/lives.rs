@@ -145,16 +145,21 @@ fn a_late_push_ends_at_the_later_deadline_of_a_list_that_has_become_empty() {
 
 #[test]
 fn a_late_update_creates_no_key_and_ends_none_after_an_overflow() {
-    let [right, wrong] = with_and_without(Rule::Life, || {
+    let play = |forgets_keys: bool| {
         let mut world = cluster(&[3], false);
         ask(&mut world, 0, 0, "SET ended 1 PX 4000;SET kept 1 PX 4000");
         isolate(&mut world, 2);
         ask(&mut world, 0, 0, "PERSIST kept");
         assert_eq!(ask(&mut world, 2, 2, "INCR ended;INCR kept"), ":2\r\n:2\r\n");
         overflow(&mut world, 0);
+        if forgets_keys {
+            crate::outages::overflow_keys(&mut world, 0);
+        }
         world.cuts.clear();
         keys(&mut world)
-    });
+    };
+    assert_eq!(play(false), ["filler", "kept"]);
+    let [right, wrong] = with_and_without(Rule::Life, || play(true));
     assert_eq!(right, ["filler", "kept"]);
     assert_eq!(wrong, ["ended", "filler", "kept"]);
 }

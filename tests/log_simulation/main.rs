@@ -47,6 +47,8 @@ mod losses;
 mod model;
 mod network;
 #[cfg(test)]
+mod outages;
+#[cfg(test)]
 mod overflow;
 #[cfg(test)]
 mod pace;

@@ -113,6 +113,11 @@ impl Request {
         self.reply.as_ref().map_or(u64::MAX, |reply| reply.latest)
     }
 
+    /// Returns true if this request may have a later stamp than the other one.
+    pub fn may_follow(&self, other: &Request) -> bool {
+        self.latest() >= other.earliest
+    }
+
     /// Returns true if the request must have taken effect.
     fn is_certain(&self) -> bool {
         self.reply.is_some() && !self.is_excused

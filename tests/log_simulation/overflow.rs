@@ -29,13 +29,10 @@ fn keys_after_flush(megabytes: [usize; 3], flush_before: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_flush_deletes_no_later_write_that_all_logs_have_dropped() {
-    assert_eq!(keys_after_flush([2, 2, 2], 0), ["early", "filler", "late", "old"]);
-}
-
-#[test]
-fn a_flush_is_undone_everywhere_if_one_log_has_dropped_later_writes() {
-    assert_eq!(keys_after_flush([2, 64, 64], 0), ["early", "filler", "late", "old"]);
+fn a_flush_deletes_the_earlier_writes_and_none_that_the_logs_have_reduced() {
+    for megabytes in [[2, 2, 2], [2, 64, 64]] {
+        assert_eq!(keys_after_flush(megabytes, 0), ["early", "filler", "late"]);
+    }
 }
 
 #[test]

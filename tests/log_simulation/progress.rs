@@ -62,8 +62,6 @@ struct Health {
     /// The datastore takes long enough to fail a request, but it may answer often enough to keep its role.
     slow: u64,
     rebuilding: u64,
-    /// Being rebuilt since a log has overflowed. That is no cause, and only `waits_for_overflowed` reads it.
-    overflowed: u64,
     /// The number of changes of the ring that may be in progress.
     changes: usize,
 }
@@ -89,12 +87,8 @@ pub struct Timeline {
     struck: u64,
     faulty_at: u64,
     has_settled: bool,
-    /// Since the cluster has last settled: the nodes that have reached no other log, and whether a log has overflowed.
+    /// The nodes that have reached no other log since the cluster has last settled.
     alone: u64,
-    has_overflowed: bool,
-    overflowed: u64,
-    /// The entries that each node had dropped at its limit when it was last observed.
-    dropped: Vec<u64>,
 }
 
 fn nodes_of(bits: u64) -> impl Iterator<Item = usize> {
@@ -156,9 +150,6 @@ impl Timeline {
             faulty_at: 0,
             has_settled: false,
             alone: 0,
-            has_overflowed: false,
-            overflowed: 0,
-            dropped: vec![0; world.nodes.len()],
         }
     }
 
@@ -179,7 +170,7 @@ impl Timeline {
     /// All nodes claim to be ready, so their earlier faults explain nothing any more. Several nodes that have lost their votes get
     /// them back only in an election, and their status does not show that.
     pub fn on_settled(&mut self) {
-        (self.changes, self.has_settled, self.alone, self.has_overflowed) = (0, true, 0, false);
+        (self.changes, self.has_settled, self.alone) = (0, true, 0);
         if self.rebuilding.is_power_of_two() || self.faulty_at == 0 {
             self.rebuilding = 0;
         }
@@ -204,30 +195,9 @@ impl Timeline {
         self.alone & 1 << node != 0
     }
 
-    /// Asks the writers which of them are being rebuilt since a log has overflowed.
-    pub fn observe_overflows(&mut self, world: &World) {
-        self.overflowed = 0;
-        for (at, status) in
-            world.nodes.iter().enumerate().filter_map(|(at, node)| Some((at, node.writer.as_ref()?.status())))
-        {
-            let dropped = status.counts.entries_overflowed;
-            self.has_overflowed |= dropped > std::mem::replace(&mut self.dropped[at], dropped);
-            let is_rebuilt = status.obstacle.is_some_and(|why| why.contains("being rebuilt"));
-            self.overflowed |= u64::from(self.has_overflowed && is_rebuilt) << at;
-        }
-    }
-
-    /// Returns true if a reply would be explained, had those replicas lost their state.
-    pub fn waits_for_overflowed(&self, attempt: &Attempt) -> bool {
-        let mut periods = self.between(attempt.began.saturating_sub(SILENCE_NOTICED), attempt.ended).to_vec();
-        periods.iter_mut().for_each(|period| period.health.rebuilding |= period.health.overflowed);
-        let (racks, datacenters) = (self.racks.clone(), self.datacenters.clone());
-        Timeline { racks, datacenters, periods, dropped: Vec::new(), ..*self }.explains(attempt, false)
-    }
-
     /// Records the present faults. The caller does that after every step and every fault.
     pub fn observe(&mut self, world: &World) {
-        let mut health = Health { overflowed: self.overflowed, ..Health::default() };
+        let mut health = Health::default();
         for (at, node) in world.nodes.iter().enumerate().filter(|(_, node)| !node.place.tokens.is_empty()) {
             let is_sick = !node.is_datastore_up
                 || node.datastore.is_refusing

@@ -176,6 +176,9 @@ impl Run {
             has(Feature::Eviction).then(|| world.nodes[self.random.usize(..world.nodes.len())].place.rack);
         if has(Feature::Overflow) || has(Feature::LargeValues) {
             world.bytes_max = if has(Feature::Overflow) { 128 << 10 } else { 64 << 20 };
+            if has(Feature::Overflow) {
+                world.disk_factor = [1, 1, 4, 1000][self.random.usize(..4)];
+            }
             for at in world.members() {
                 world.kill(at, true);
                 world.start(at);
@@ -372,6 +375,12 @@ impl Run {
         self.recover(settled)
     }
 
+    /// Returns true if the logs are small, and `admin check` would report lost writes.
+    pub fn has_reported_overflow(&self) -> bool {
+        let mut writers = self.world.nodes.iter().filter_map(|node| node.writer.as_ref());
+        self.features.has(Feature::Overflow) && writers.any(|writer| writer.status().loss.entries > 0)
+    }
+
     fn stop_clients(&mut self) {
         self.clients.iter_mut().for_each(|clients| clients.is_stopped = true);
         self.workload.iter_mut().for_each(|workload| workload.is_stopped = true);
@@ -384,9 +393,6 @@ impl Run {
 
     fn step(&mut self) -> Result<(), String> {
         self.world.step();
-        if self.features.has(Feature::Overflow) && self.world.now.is_multiple_of(20) {
-            self.timeline.observe_overflows(&self.world);
-        }
         self.timeline.observe(&self.world);
         if let Some(workload) = &mut self.workload {
             let replies: Vec<_> = self.world.replies.extract_if(.., |(client, _)| *client >= FIRST_CLIENT).collect();

@@ -9,7 +9,7 @@ use crate::faults::Fault;
 use crate::host::Restored;
 use crate::known::{self, Evidence, KNOWN, Known};
 use crate::model::{self, Level, Outcome, Request, Rules, Type, has_short_deadline};
-use crate::progress::Attempt;
+use crate::progress::{Attempt, Timeline};
 use crate::schedule::{Injected, Run};
 use crate::workload::{Key, Workload, wire};
 
@@ -110,7 +110,7 @@ impl Verdict {
 
     pub fn of_abort(kind: Kind, text: String, run: &Run) -> Verdict {
         let mut verdict = Verdict::default();
-        verdict.add(kind, text, &Evidence { run, key: None, attempt: None });
+        verdict.add(kind, text, &Evidence { run, key: None });
         verdict
     }
 
@@ -154,7 +154,7 @@ pub fn judge(run: &mut Run) -> Verdict {
         }
     }
     if let Err(violation) = cost::check(&run.world) {
-        verdict.add(Kind::Cost(violation.cause), violation.to_string(), &Evidence { run, key: None, attempt: None });
+        verdict.add(Kind::Cost(violation.cause), violation.to_string(), &Evidence { run, key: None });
     }
     // These keys may differ byte for byte. They have been judged, and must not hide the other ones.
     for node in &mut run.world.nodes {
@@ -162,7 +162,7 @@ pub fn judge(run: &mut Run) -> Verdict {
     }
     let check = |datastore: &mut _| run.clients.iter().try_for_each(|clients| clients.check(datastore, millis));
     if let Err(why) = run.world.equal_racks(millis, check) {
-        verdict.add(Kind::Other, why, &Evidence { run, key: None, attempt: None });
+        verdict.add(Kind::Other, why, &Evidence { run, key: None });
     }
     let attempts =
         run.clients.iter().flat_map(|one| &one.attempts).chain(run.workload.iter().flat_map(|one| &one.attempts));
@@ -204,7 +204,18 @@ fn judge_attempt(attempt: &Attempt, run: &Run, verdict: &mut Verdict) {
             attempt.error.as_deref().unwrap_or("a slow reply"),
             key.zip(request).map(|(key, request)| (&key.name, &request.commands)),
         );
-        verdict.add(Kind::Progress, text, &Evidence { run, key: None, attempt: Some(attempt) });
+        verdict.add(Kind::Progress, text, &Evidence { run, key: None });
+    }
+}
+
+/// If a log has kept only the key of concurrent writes, the later stamp wins. The caller has seen the report of that loss.
+fn excuse_overruled(history: &mut [Request], timeline: &Timeline) {
+    let writes: Vec<Request> = history.iter().filter(|request| !request.is_read()).cloned().collect();
+    for request in history.iter_mut().filter(|request| !request.is_read()) {
+        let delivered = request.ended().saturating_add(SETTLING);
+        let is_disturbed = timeline.calm_since(delivered).is_none_or(|since| since > request.began);
+        request.is_excused |=
+            is_disturbed && writes.iter().any(|other| other.node != request.node && other.may_follow(request));
     }
 }
 
@@ -238,6 +249,9 @@ impl KeyCase<'_> {
             request.may_lose_stamp = losses.includes_logs_of(request);
             request.calm_since = ended.and_then(|at| timeline.calm_since(at)).filter(|_| !features.has_delays());
             request.may_fail_over = timeline.may_fail_over(request.node, request.began, request.ended());
+        }
+        if self.run.has_reported_overflow() {
+            excuse_overruled(&mut history, timeline);
         }
         // A key that has expired before its extension has arrived may have had only one copy left.
         let (first, mut rules) = (self.key.history[0].began, self.key.rules);
@@ -302,7 +316,7 @@ impl KeyCase<'_> {
             let value = outcome.value.as_ref().map_or("no key".to_owned(), ToString::to_string);
             text += &format!("\n  rack {rack} has {value}, deadline {:?} {}", outcome.deadline, stream.join(" "));
         }
-        verdict.add(kind, text, &Evidence { run: self.run, key: Some(self), attempt: None });
+        verdict.add(kind, text, &Evidence { run: self.run, key: Some(self) });
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use dynomite_base::Moment;
-use dynomite_log::{Output, Settings, Version, Writer};
+use dynomite_log::{Limits, Output, Settings, Version, Writer};
 use dynomite_protocol::Database;
 use dynomite_ring::{HashTag, Partitioner, PeerId};
 
@@ -113,6 +113,8 @@ pub struct World {
     /// Calls that were in progress at a node when it died.
     pub deaths: Vec<usize>,
     pub bytes_max: usize,
+    /// The files may take so many times as much.
+    pub disk_factor: u64,
     pub jitter: u64,
     pub meter: Meter,
 }
@@ -151,7 +153,8 @@ impl World {
         let nodes = places.into_iter().map(node).collect();
         let (jitter, bytes_max) = ([1, 4, 30][random.usize(..3)], [64 << 20, 2 << 20][random.usize(..2)]);
         let (cuts, replies, deaths, meter) = Default::default();
-        let mut world = World { random, now: 0, nodes, cuts, replies, deaths, bytes_max, jitter, meter };
+        let mut world =
+            World { random, now: 0, nodes, cuts, replies, deaths, bytes_max, disk_factor: 1, jitter, meter };
         world.run_meter();
         (0..world.nodes.len()).for_each(|node| world.start(node));
         world
@@ -175,7 +178,12 @@ impl World {
         if self.nodes[at].writer.is_some() || self.nodes[at].place.tokens.is_empty() {
             return;
         }
-        let settings = Settings { bytes_max: self.bytes_max, boot: self.nodes[at].boot.to_string(), ..settings() };
+        let disk = if self.nodes[at].is_memory_only { 0 } else { self.disk_factor * self.bytes_max as u64 };
+        let settings = Settings {
+            limits: Limits { memory: self.bytes_max, disk },
+            boot: self.nodes[at].boot.to_string(),
+            ..settings()
+        };
         let settings = Settings { version_max: self.nodes[at].version_max.unwrap_or(Version::NEWEST), ..settings };
         let mut writer = Writer::new(settings, self.id(at), self.random.u64(..));
         writer.set_time(self.moment(at), self.wall_millis(at) * 1000);
@@ -346,8 +354,13 @@ impl World {
             return self.drop_links(at);
         }
         let node = &mut self.nodes[at];
-        for shard in output.older_files {
-            node.writer.iter_mut().for_each(|writer| writer.on_older_files(shard, &node.files.read_all(shard)));
+        for (shard, count) in output.older_files {
+            node.writer.iter_mut().for_each(|writer| writer.on_older_files(shard, &node.files.read_last(shard, count)));
+        }
+        for (shard, piece) in output.pieces {
+            node.writer
+                .iter_mut()
+                .for_each(|writer| writer.on_file_piece(shard, piece, node.files.piece(shard, piece)));
         }
         if output.closes_datastore {
             self.close_connection(at);

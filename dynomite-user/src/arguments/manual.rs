@@ -81,7 +81,7 @@ fn option(out: &mut String, row: &OptionRow) {
     let default = match (row.kind, row.unset) {
         (OptionKind::Obsolete, _) => " Has no effect.".to_owned(),
         (OptionKind::Map(_), _) | (_, Unset::Absent(_)) => String::new(),
-        (_, Unset::Is(value)) => format!(" Default: {value}"),
+        (_, Unset::Is(value) | Unset::Usually(value)) => format!(" Default: {value}"),
         (_, Unset::Required(_)) => " Required.".to_owned(),
     };
     let live = if row.live.is_some() { " A reload takes it over." } else { "" };

@@ -207,7 +207,7 @@ impl Checker {
                 }
             }
             Ok(None) => {
-                if let Unset::Is(default) = row.unset {
+                if let Unset::Is(default) | Unset::Usually(default) = row.unset {
                     self.warn(line, format!("directive \"{}\": 0 stands for the default, {default}", row.name));
                 }
             }
@@ -355,7 +355,7 @@ fn put_defaults(rows: impl Iterator<Item = &'static OptionRow>, config: &mut Con
 
 fn default_text(row: &OptionRow) -> &'static str {
     match row.unset {
-        Unset::Is(text) | Unset::Absent(text) | Unset::Required(text) => text,
+        Unset::Is(text) | Unset::Usually(text) | Unset::Absent(text) | Unset::Required(text) => text,
     }
 }
 

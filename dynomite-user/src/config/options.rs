@@ -1,10 +1,10 @@
 //! All options of the configuration, one row each: name, type, default, description, and where its value is stored. The
 //! parser, the checks, the reference and the help read the row. To add an option, add a row and a field of `Config`.
 
+mod nested;
 mod parsers;
 mod row;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use dynomite_base::ValueError;
@@ -16,41 +16,20 @@ use dynomite_ring::tokens_of;
 use dynomite_tls::Migration;
 
 use super::Platform;
-use super::value::{
-    GuardMode, HotKeysMode, KernelMode, LocalClients, LogFormat, PeerAllow, ReadFailover, Replication, Secure,
-    StatsLegacy, Xdp, datastore,
-};
-use parsers::{HASHES, LEVELS, add_prefix, choose, directory, interface, level, mbuf_size};
+use super::value::{LogFormat, PeerAllow, ReadFailover, Replication, Secure, StatsLegacy, datastore};
+pub use nested::{CLIENT_TLS, DATASTORE_TLS, HOT_KEYS, KERNEL, PEER_TLS, STATS_TLS};
+use parsers::{HASHES, LEVELS, add_prefix, choose, directory, level, mbuf_size};
+use row::rows;
 pub use row::{OptionKind, OptionRow, OptionValue, Unset};
 
 /// The largest number that C Dynomite accepts, and more than is ever needed.
 const MAX: u64 = i32::MAX as u64;
 
-/// `|config, value| …` stores the value. A row without it is accepted and ignored. `live field`: a running node takes another value
-/// when it reads the file again, without a restart.
-macro_rules! rows {
-    ($($name:literal $kind:expr, $unset:expr, $(live $($field:ident).+,)? $help:literal
-       $(, |$config:ident, $value:ident| $put:expr)?;)*) => {
-        &[$(OptionRow {
-            name: $name,
-            kind: $kind,
-            unset: $unset,
-            help: $help,
-            put: rows!(@put $($config, $value, $put)?),
-            live: rows!(@live $($($field).+)?),
-        },)*]
-    };
-    (@live $($field:ident).+) => { Some(|to, from| to.$($field).+.clone_from(&from.$($field).+)) };
-    (@live) => { None };
-    (@put $config:ident, $value:ident, $put:expr) => { |$config, $value| { $put; Ok(()) } };
-    (@put) => { |_, _| Ok(()) };
-}
-
 use OptionKind::{
     Address, Bytes, Choice, Count, Datastores, Flag, HostPort, Map, Millis, Obsolete, Path, Secret, Seeds, Text,
     Tokens, Words,
 };
-use Unset::{Absent, Is, Required};
+use Unset::{Absent, Is, Required, Usually};
 
 /// The options of a pool, in the groups of the reference.
 pub const GROUPS: &[(&str, &[OptionRow])] = &[
@@ -183,10 +162,14 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "replication" Choice(Replication::NAMES), Is("auto"),
                 "log: replicas apply one log, so they converge and lose no acknowledged write. plain: a node sends each write to all replicas. auto: the log while the cluster has several racks and all nodes support it.",
                 |config, value| config.replication = choose(value.text(), Replication::parse, Replication::NAMES)?;
-            "log_bytes_max" Bytes(1 << 20, 1 << 40), Is("268435456"),
-                "The size of the log's entries that are kept for other replicas, in memory and on disk. On disk it must \
-                also hold the writes between two RDB saves of the datastore.",
-                |config, value| config.log_bytes_max = value.number();
+            "log_bytes_max" Bytes(1 << 20, 1 << 40), Usually("268435456"), live log_bytes_max,
+                "The memory of the log, for the entries that other replicas lack and for their keys. On disk this size must \
+                hold the writes between two RDB saves of the datastore.",
+                |config, value| config.log_bytes_max = Some(value.number());
+            "log_disk_bytes_max" Bytes(1 << 20, 1 << 50), Absent("8589934592"), live log_disk_bytes_max,
+                "The size up to which the log's files keep entries for an absent replica. Unset: log_bytes_max if that is \
+                set, and otherwise 8 GB. The log never takes more than half of the room that its file system has for it.",
+                |config, value| config.log_disk_bytes_max = Some(value.number());
             "hints_directory" Path, Absent("/var/lib/dynomite"),
                 "Where the node saves its log or hints, the members, their tokens and the cluster identity. Hints are \
                  saved within a second. If unset, the node uses systemd's StateDirectory=, or else only memory: a \
@@ -199,10 +182,10 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "hints_age_max" Millis(1, MAX), Is("10800000"),
                 "A replica that is down for longer is rebuilt from another one when it returns.",
                 |config, value| config.hints_age_max = value.millis();
-            "heal_keys_per_second" Count(1, 10_000_000), Is("25000"),
+            "heal_keys_per_second" Count(1, 10_000_000), Usually("25000"),
                 "How many keys the node copies in a second when its datastore has missed writes. A higher rate \
-                 finishes sooner, but slows clients more.",
-                |config, value| config.heal_keys_per_second = value.number();
+                finishes sooner, but slows clients more. With the log the default is 100000.",
+                |config, value| config.heal_keys_per_second = Some(value.number());
             "compare_percent" Count(0, 100), Is("2"),
                 "The share of the datastores' time for the comparison of replicas that runs every ten minutes. \
                  `dynomite admin repair` takes a quarter. Only key names and digests cross the network. 0: no periodic \
@@ -465,139 +448,6 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
         },
     ),
 ];
-
-/// The options inside `hot_keys:`.
-pub const HOT_KEYS: &[OptionRow] = rows! {
-    "mode" Choice(HotKeysMode::NAMES), Is("off"),
-        "auto: the cache is on if the datastore has CLIENT TRACKING (Redis 6, not memcached) and read_repairs_enabled \
-         is false. off: the datastore serves every read.",
-        |config, value| config.hot_keys.mode = choose(value.text(), HotKeysMode::parse, HotKeysMode::NAMES)?;
-    "memory" Bytes(65_536, 1 << 40), Is("16mb"),
-        "For the keys and values of all workers together.",
-        |config, value| config.hot_keys.memory = value.number();
-    "value_max" Bytes(1, 1 << 20), Is("4kb"),
-        "Longer values are not kept.",
-        |config, value| config.hot_keys.value_max = value.number();
-    "lease" Millis(10, 60_000), Is("500ms"),
-        "The node reads a cached value again after this time. That limits how stale it is after a direct write to the \
-         datastore. These reads also keep Redis from evicting the key as unused.",
-        |config, value| config.hot_keys.lease = value.millis();
-};
-
-/// The options inside `kernel:`.
-pub const KERNEL: &[OptionRow] = rows! {
-    "mode" Choice(KernelMode::NAMES), Is("auto"),
-        "auto: the fast path is on where the host supports it, unless the next kernel warning would cause a panic (the \
-         sysctls kernel.panic_on_warn and kernel.warn_limit). off: the daemon serves everything. required: the node \
-         does not start without the fast path, and only logs the risk of a panic.",
-        |config, value| config.kernel.mode = choose(value.text(), KernelMode::parse, KernelMode::NAMES)?;
-    "interface" Words, Absent("[eth0]"),
-        "The network interfaces at which the guard (XDP) filters packets to the node's ports, whatever kernel.mode is. \
-         If unset, the guard is off. It stays attached during a hot restart. While an interface is missing or has lost \
-         the guard, the node itself closes connections of non-members, and retries every second.",
-        |config, value| interface(&mut config.kernel.interfaces, value.text())?;
-    "xdp" Choice(Xdp::NAMES), Is("auto"),
-        "How the guard attaches. auto: in the driver (native) if possible, or else in generic mode, which turns GRO \
-         off for the interface.",
-        |config, value| config.kernel.xdp = choose(value.text(), Xdp::parse, Xdp::NAMES)?;
-    "guard" Choice(GuardMode::NAMES), Is("observe"),
-        "observe: count what should not come in. enforce: drop it, and do not start if that is not possible. A node that joins must then be in the dyn_seeds of a member.",
-        |config, value| config.kernel.guard = choose(value.text(), GuardMode::parse, GuardMode::NAMES)?;
-    "guard_syn_rate" Count(0, MAX), Is("0"),
-        "New connections a second from one address, to listen and to stats_listen. Members may open more. 0: no limit.",
-        |config, value| config.kernel.guard_syn_rate = value.number();
-    "flows_max" Count(0, 65_536), Is("1024"),
-        "How many clients the kernel may serve at one time. Each takes one more file descriptor and datastore \
-         connection. The fast path uses at most 25 % of the node's descriptors and 50 % of the datastore's \
-         connections.",
-        |config, value| config.kernel.flows_max = value.number();
-    "busy_clients_max" Count(0, MAX), Is("8"),
-        "With more clients than this that wait for an answer at the same time, the daemon answers all, except those on the local route.",
-        |config, value| config.kernel.busy_clients_max = value.number();
-    "shortcut" Flag, Is("false"),
-        "The daemon's shared connections to a local datastore bypass TCP. That speeds up some loads, but slows down \
-         large writes.",
-        |config, value| config.kernel.shortcut = value.flag();
-    "local_clients" Choice(LocalClients::NAMES), Is("off"),
-        "auto: clients on this host bypass TCP, which changes their sockets: see docs/local-route.md. On Linux 5.10 \
-         and 6.1 only requests bypass TCP, and on 7.3 replies do too, if the self-test passes. On 6.18.44 the route \
-         stays off, because a client that polls FIONREAD (Java's available()) would hang. ignore_fionread forces the \
-         route on, and works with redis-py, ioredis, Java NIO and redis-benchmark. The node tracks at most 16384 local \
-         connections.",
-        |config, value| config.kernel.local_clients = choose(value.text(), LocalClients::parse, LocalClients::NAMES)?;
-    "cgroup" Path, Absent("/sys/fs/cgroup"),
-        "A cgroup (version 2) that holds the datastore; for local_clients also the node and the clients. No socket outside it is changed. Found from the mount table when not given.",
-        |config, value| config.kernel.cgroup = Some(cgroup(value.text())?);
-};
-
-/// The options inside `client_tls:`.
-pub const CLIENT_TLS: &[OptionRow] = rows! {
-    "certificate" Path, Absent("/etc/dynomite/clients.crt"),
-        "PEM: the certificate that clients see, then any between it and their CA.",
-        |config, value| config.client_tls.certificate = Some(value.text().into());
-    "key" Path, Absent("/etc/dynomite/clients.key"),
-        "PEM: the key of that certificate, without a password.",
-        |config, value| config.client_tls.key = Some(value.text().into());
-    "ca" Path, Absent("/etc/dynomite/clients-ca.crt"),
-        "PEM: only clients with a certificate of this CA are served. Unset: clients need none. A self-signed \
-         certificate works if this file contains it.",
-        |config, value| config.client_tls.ca = Some(value.text().into());
-};
-
-/// The options inside `stats_tls:`.
-pub const STATS_TLS: &[OptionRow] = rows! {
-    "certificate" Path, Absent("/etc/dynomite/node.crt"),
-        "PEM: this node's certificate, then any between it and the CA.",
-        |config, value| config.stats_tls.certificate = Some(value.text().into());
-    "key" Path, Absent("/etc/dynomite/node.key"),
-        "PEM: the key of that certificate, without a password.",
-        |config, value| config.stats_tls.key = Some(value.text().into());
-    "ca" Path, Absent("/etc/dynomite/operators-ca.crt"),
-        "PEM: a client with a certificate of this CA may change the node. dynomite admin trusts nodes with one. A \
-         self-signed certificate works if this file contains it.",
-        |config, value| config.stats_tls.ca = Some(value.text().into());
-};
-
-/// The options inside `datastore_tls:`.
-pub const DATASTORE_TLS: &[OptionRow] = rows! {
-    "ca" Path, Absent("/etc/ssl/certs/ca-certificates.crt"),
-        "PEM: the CA of the datastore's certificate. A self-signed certificate works if this file contains it.",
-        |config, value| config.datastore_tls.files.ca = Some(value.text().into());
-    "server_name" Text, Absent("redis.example.com"),
-        "The name that the datastore's certificate must have, also sent to it (SNI). Unset: the host in servers.",
-        |config, value| config.datastore_tls.server_name = Some(value.text().to_owned());
-    "certificate" Path, Absent("/etc/dynomite/datastore.crt"),
-        "PEM: this node's certificate, if the datastore asks for one.",
-        |config, value| config.datastore_tls.files.certificate = Some(value.text().into());
-    "key" Path, Absent("/etc/dynomite/datastore.key"),
-        "PEM: the key of that certificate, without a password.",
-        |config, value| config.datastore_tls.files.key = Some(value.text().into());
-};
-
-/// The options inside `peer_tls:`.
-pub const PEER_TLS: &[OptionRow] = rows! {
-    "certificate" Path, Absent("/etc/dynomite/node.crt"),
-        "PEM: this node's certificate, then any intermediates. Its subject alternative name is this node's host as in \
-         dyn_seeds, or the URI dynomite://datacenter/rack/token. Extended key usages, if present, must include \
-         serverAuth and clientAuth.",
-        |config, value| config.peer_tls.files.certificate = Some(value.text().into());
-    "key" Path, Absent("/etc/dynomite/node.key"),
-        "PEM: the key of that certificate, without a password.",
-        |config, value| config.peer_tls.files.key = Some(value.text().into());
-    "ca" Path, Absent("/etc/dynomite/ca.crt"),
-        "PEM: the CA that signs the certificates of nodes, and of nothing else. While it is replaced: the old one and the new one.",
-        |config, value| config.peer_tls.files.ca = Some(value.text().into());
-    "verify_name" Flag, Is("true"),
-        "false: every certificate of the CA is that of a node, whatever names it has.",
-        |config, value| config.peer_tls.verify_name = value.flag();
-};
-
-fn cgroup(text: &str) -> Result<PathBuf, ValueError> {
-    match text.starts_with('/') {
-        true => Ok(text.into()),
-        false => Err(ValueError::of("must be an absolute path: nodes are started from anywhere")),
-    }
-}
 
 pub fn rows() -> impl Iterator<Item = &'static OptionRow> {
     GROUPS.iter().flat_map(|(_, rows)| rows.iter())

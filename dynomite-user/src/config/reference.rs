@@ -45,7 +45,7 @@ fn key(out: &mut String, row: &OptionRow, indent: usize) {
     }
     let (mark, value) = match row.unset {
         Unset::Is(text) | Unset::Required(text) => ("", text),
-        Unset::Absent(text) => ("# ", text),
+        Unset::Absent(text) | Unset::Usually(text) => ("# ", text),
     };
     let _ = match row.kind {
         OptionKind::Datastores | OptionKind::Seeds => {

@@ -64,7 +64,7 @@ impl LoadedConfig {
             let (value, origin) = match (self.overridden.get(name), self.texts.get(name), row.unset) {
                 (Some(text), ..) => (text.clone(), SettingOrigin::CommandLine),
                 (None, Some(text), _) => (text.clone(), SettingOrigin::File),
-                (None, None, Unset::Is(text)) => (text.to_owned(), SettingOrigin::Default),
+                (None, None, Unset::Is(text) | Unset::Usually(text)) => (text.to_owned(), SettingOrigin::Default),
                 (None, None, _) => (String::new(), SettingOrigin::Default),
             };
             // A secret may be in a file of its own.
@@ -112,7 +112,7 @@ impl Config {
             ValueError::Of(why) => format!("{name} {why}"),
             ValueError::Whole(why) => why,
         };
-        let default = if let Unset::Is(text) = row.unset { text } else { "" };
+        let default = if let Unset::Is(text) | Unset::Usually(text) = row.unset { text } else { "" };
         let (value, text) = match row.kind.read(row.name, text).map_err(refused)? {
             Some(value) => (value, text),
             None => (row.kind.read(row.name, default).ok().flatten().ok_or("0 has no meaning here")?, default),

@@ -528,7 +528,9 @@ fn rows_fit_their_kinds() {
             }
             (OptionKind::Choice(names), _) => names.iter().map(|name| (*name).to_owned()).collect(),
             (OptionKind::Flag, _) => vec!["true".to_owned(), "false".to_owned()],
-            (_, Unset::Is(text) | Unset::Absent(text) | Unset::Required(text)) => vec![text.to_owned()],
+            (_, Unset::Is(text) | Unset::Usually(text) | Unset::Absent(text) | Unset::Required(text)) => {
+                vec![text.to_owned()]
+            }
         };
         texts.iter().for_each(|text| put(row, text));
         if let Unset::Is(text) = row.unset {

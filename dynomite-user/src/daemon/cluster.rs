@@ -104,6 +104,8 @@ pub struct ClusterChannels {
     reports: Mutex<MemberReports>,
     /// The number of the call that no worker has given to the log's writer, and the thread that waits for it.
     pub(super) own_call: Mutex<Option<(u64, std::sync::mpsc::Sender<dynomite_log::call::Outcome>)>>,
+    /// The limits of the log after a reload.
+    pub(super) log_limits: Mutex<Option<dynomite_log::Limits>>,
 }
 
 /// Takes complete lists of seeds from a seed provider, from any thread.

@@ -15,7 +15,7 @@ use std::{fs, io};
 
 use anyhow::Context as _;
 use dynomite_base::lock;
-use dynomite_log::Settings;
+use dynomite_log::{Limits, Settings};
 use dynomite_mode::{Follower, LogView, ModeEnvironment, NodeOfLog, Note, Start, WriterThread};
 use dynomite_proxy::connection::perform::IoSettings;
 use dynomite_replication::MemberJobs;
@@ -62,6 +62,27 @@ pub fn has_note(config: &Config, note: Note) -> bool {
     note_path(config, note).is_some_and(|path| path.exists())
 }
 
+fn limits(config: &Config) -> Limits {
+    const DISK_BYTES_MAX: u64 = 8 << 30;
+    let memory = config.log_bytes_max.unwrap_or(Settings::default().limits.memory);
+    let disk = config.log_disk_bytes_max.or(config.log_bytes_max.map(|bytes| bytes as u64)).unwrap_or(DISK_BYTES_MAX);
+    match state_file::path(config, "log") {
+        // The files have all that the memory has.
+        Some(_) => Limits { memory: memory.min(disk.try_into().unwrap_or(usize::MAX)), disk },
+        None => Limits { memory, disk: 0 },
+    }
+}
+
+impl Cluster {
+    pub fn log_limits(&self) -> Limits {
+        lock(&self.news.log_limits).unwrap_or_else(|| limits(&self.config))
+    }
+
+    pub fn reload_log_limits(&self, config: &Config) {
+        *lock(&self.news.log_limits) = Some(limits(config));
+    }
+}
+
 impl ModeEnvironment for Cluster {
     fn log_settings(&self) -> Settings {
         let config = &self.config;
@@ -71,8 +92,8 @@ impl ModeEnvironment for Cluster {
             has_default_databases: config.databases.is_none() && config.served_databases().count > 1,
             partitioner: config.partitioner.clone(),
             refuses_foreign_keys: config.strict_script_keys,
-            bytes_max: config.log_bytes_max,
-            keys_per_second: config.heal_keys_per_second,
+            limits: self.log_limits(),
+            keys_per_second: config.heal_keys_per_second.unwrap_or(Settings::default().keys_per_second),
             adopts_keys: config.replication == Replication::Log,
             ..Settings::default()
         }

@@ -65,6 +65,7 @@ impl Reloader {
             self.control.switches.set_read_repairs(config.read_repairs_enabled);
         }
         self.log.set_format(log_format(config));
+        self.cluster.reload_log_limits(config);
         self.control.accounts.failed_logins().set_max(config.wrong_passwords_max);
         self.access.set(rules(config, &self.host_name, self.stats_tls.clone()));
         let settings = self.source.settings(config);

@@ -1,17 +1,17 @@
 //! The files of the log: one directory for each shard, with numbered files of which the last one is appended to.
-//! A file that is kept only for a restart of the datastore ends in `.old` instead of `.log`, and a start does not read it.
+//! A file that is kept only for a restart of the datastore or for an absent replica ends in `.old` instead of `.log`, and a start does not read it.
 //! Owns: their names, and the thread that syncs and deletes them. `dynomite_log::record` has their content.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use dynomite_log::record::{Recovered, Segment};
-use dynomite_log::{FileChange, Vector};
+use dynomite_log::{FileChange, FilePiece, Vector};
 
 use super::original;
 use crate::private_files;
@@ -28,6 +28,7 @@ pub struct Files {
     syncer: Sender<SyncOrder>,
     sync_failure: Receiver<io::Error>,
     has_new_tag: bool,
+    room: u64,
 }
 
 #[derive(Default)]
@@ -72,6 +73,14 @@ fn numbers_in(directory: &Path, parse: impl Fn(&str) -> Option<u64>) -> io::Resu
     let mut numbers: Vec<u64> = entries.iter().filter_map(|entry| parse(entry.file_name().to_str()?)).collect();
     numbers.sort_unstable();
     Ok(numbers)
+}
+
+/// Returns half of the bytes that the log has on its file system, or could still get there.
+fn room_for(directory: &Path) -> io::Result<u64> {
+    let system = rustix::fs::statvfs(directory)?;
+    let shards = fs::read_dir(directory)?.flatten().filter_map(|shard| fs::read_dir(shard.path()).ok());
+    let used: u64 = shards.flatten().filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
+    Ok(system.f_bavail.saturating_mul(system.f_frsize).saturating_add(used) / 2)
 }
 
 /// Runs until the sender is dropped. The first failure goes to `failed`, and ends the thread: after it the kernel may have
@@ -155,27 +164,51 @@ impl Files {
             .name("log-sync".to_owned())
             .spawn(move || keep_synced(&synced, &orders, &failed))?;
         Ok((
-            Files { directory: directory.to_owned(), _lock: lock, shards, syncer, sync_failure, has_new_tag: false },
+            Files {
+                directory: directory.to_owned(),
+                _lock: lock,
+                shards,
+                syncer,
+                sync_failure,
+                has_new_tag: false,
+                room: room_for(directory).unwrap_or(u64::MAX),
+            },
             contents,
         ))
     }
 
-    /// Reads all files of a shard, also the retired ones. A file that cannot be read leaves a gap, which the writer notices.
-    pub fn read_all(&self, shard: u64) -> Recovered {
+    /// Returns how large the files may become without endangering their file system.
+    pub fn room(&self) -> u64 {
+        self.room
+    }
+
+    /// Opens the file of a shard that has so many later ones.
+    fn open_by_age(&self, shard: u64, age: u64) -> io::Result<File> {
+        let number = self.shards.get(&shard).and_then(|files| files.number.checked_sub(age));
+        let number = number.ok_or(io::ErrorKind::NotFound)?;
+        // The other thread may rename the file meanwhile.
+        File::open(path_of(&self.directory, shard, number))
+            .or_else(|_| File::open(retired_path_of(&self.directory, shard, number)))
+    }
+
+    /// Reads the last files of a shard, also retired ones. A file that cannot be read leaves a gap, which the writer notices.
+    pub fn read_last(&self, shard: u64, count: usize) -> Recovered {
         let mut recovered = Recovered::default();
-        let Some(files) = self.shards.get(&shard) else { return recovered };
-        let older = files.older.iter().map(|(number, _)| *number);
-        for number in files.retired.iter().copied().chain(older).chain([files.number]) {
-            // The other thread may rename the file meanwhile.
-            let bytes = fs::read(path_of(&self.directory, shard, number));
-            match bytes.or_else(|_| fs::read(retired_path_of(&self.directory, shard, number))) {
-                Ok(bytes) => _ = recovered.read(&bytes),
-                Err(error) => {
-                    tracing::warn!("file {number} of the log in {} is not read: {error}", self.directory.display());
-                }
+        for age in (0..count as u64).rev() {
+            let mut bytes = Vec::new();
+            match self.open_by_age(shard, age).and_then(|mut file| file.read_to_end(&mut bytes)) {
+                Ok(_) => _ = recovered.read(&bytes),
+                Err(error) => tracing::warn!("a file of the log in {} is not read: {error}", self.directory.display()),
             }
         }
         recovered
+    }
+
+    pub fn read_piece(&self, shard: u64, piece: FilePiece) -> io::Result<Vec<u8>> {
+        let (mut file, mut bytes) = (self.open_by_age(shard, piece.age)?, Vec::with_capacity(FilePiece::BYTES_MAX));
+        file.seek(io::SeekFrom::Start(piece.offset))?;
+        file.take(FilePiece::BYTES_MAX as u64).read_to_end(&mut bytes)?;
+        Ok(bytes)
     }
 
     pub fn apply(&mut self, changes: Vec<(u64, FileChange)>) -> io::Result<()> {
@@ -212,6 +245,7 @@ impl Files {
             files.older.push((files.number, segment.logged));
         }
         files.number += 1;
+        self.room = room_for(&self.directory).unwrap_or(self.room);
         let retired = files.older.iter().take_while(|(_, logged)| segment.floor.includes(logged)).count();
         let retired: Vec<u64> = files.older.drain(..retired).map(|(number, _)| number).collect();
         files.retired.extend(&retired);

@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use dynomite_base::Clock;
 use dynomite_log::call::{Caller, Failure, Outcome, Submission};
-use dynomite_log::{NodeId, Remainder, Ring, Settings, Status, Vector, Writer};
+use dynomite_log::{Limits, NodeId, Remainder, Ring, Settings, Status, Vector, Writer};
 use dynomite_ring::{TokenSet, Topology};
 use dynomite_state::WriteTracker;
 use mio::{Poll, Waker};
@@ -21,6 +21,7 @@ use crate::net::stream::Stream;
 pub trait Surroundings: Send {
     /// Returns this node's id and the ring if they have changed. `next` is a ring that the node is about to use.
     fn changed_ring(&mut self, next: Option<Arc<Topology>>) -> Option<(NodeId, Ring)>;
+    fn limits(&self) -> Limits;
     fn is_willing(&self) -> bool;
     /// Returns true if another process serves for this node.
     fn is_replaced(&self) -> bool;

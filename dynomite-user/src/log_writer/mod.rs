@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 use dynomite_log::record::Recovered;
-use dynomite_log::{EndTimer, EndsLog, NodeId, Output, Remainder, Ring, Writer};
+use dynomite_log::{EndTimer, EndsLog, Limits, NodeId, Output, Remainder, Ring, Writer};
 use dynomite_ring::Topology;
 use mio::{Events, Poll, Token};
 use tokio::sync::oneshot;
@@ -244,6 +244,8 @@ impl Thread {
         if self.stage == Stage::Serving && !self.writer.is_open() && self.opens_at <= self.now {
             self.open();
         }
+        let (limits, room) = (self.surroundings.limits(), self.files.as_ref().map_or(u64::MAX, Files::room));
+        self.writer.set_limits(Limits { disk: limits.disk.min(room), ..limits });
         self.writer.set_willing(self.surroundings.is_willing());
         self.writer.set_predecessor(self.surroundings.has_predecessor());
         // Until it has the claim, another process speaks for this node.
@@ -346,7 +348,12 @@ impl Thread {
             return true;
         }
         if let Some(files) = &self.files {
-            output.older_files.iter().for_each(|shard| self.writer.on_older_files(*shard, &files.read_all(*shard)));
+            for (shard, count) in output.older_files {
+                self.writer.on_older_files(shard, &files.read_last(shard, count));
+            }
+            for (shard, piece) in output.pieces {
+                self.writer.on_file_piece(shard, piece, &files.read_piece(shard, piece).unwrap_or_default());
+            }
         }
         self.surroundings.set_readable(self.writer.is_readable());
         let mut is_lost = output.closes_datastore;

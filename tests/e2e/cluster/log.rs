@@ -313,6 +313,8 @@ fn beyond_its_limit_the_log_drops_entries_and_the_absent_replica_is_rebuilt() {
     cluster.until_equal();
     assert_eq!(cluster.members[2].node.stop(), Some(0));
     client.ask("DEL deleted");
+    // Not even the names of the written keys fit the limit.
+    assert_eq!(client.call(["SET", &"k".repeat(900_000), "1", "PX", "1"]), Value::ok());
     for key in 0..16 {
         assert_eq!(client.call(["SET", &key.to_string(), &"x".repeat(100_000)]), Value::ok());
     }

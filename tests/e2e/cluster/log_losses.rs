@@ -8,7 +8,7 @@ use super::log_choice::start;
 use super::status::admin;
 
 /// Returns a cluster that uses the newest version of the log.
-fn start_newest(shape: Shape) -> Option<Cluster> {
+pub fn start_newest(shape: Shape) -> Option<Cluster> {
     let cluster = start(shape.line("write_consistency: dc_quorum"))?;
     until("the version is raised", || all(&cluster, "version") == all(&cluster, "version_max"));
     Some(cluster)

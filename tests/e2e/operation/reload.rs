@@ -57,7 +57,9 @@ const CASES: &[Case] = &[
 ];
 
 /// These are tested below, with a datastore that does not answer, with a node that ends, or with a cluster.
-const OTHERS: [&str; 10] = [
+const OTHERS: [&str; 12] = [
+    "log_bytes_max",
+    "log_disk_bytes_max",
     "timeout",
     "drain_seconds",
     "handover_seconds",

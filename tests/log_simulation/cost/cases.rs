@@ -42,6 +42,20 @@ fn a_large_decision_is_sent_once_also_on_a_limited_link() {
     assert_eq!(cause_of_set(500_000, Some(1_250_000)), None);
 }
 
+#[test]
+fn large_decisions_that_outlast_their_requests_are_sent_once() {
+    let mut world = start(&[5]);
+    world.nodes.iter_mut().for_each(|node| node.bandwidth = Some(2_000_000));
+    for client in 0..2 {
+        world.send(client, client, &request(["DYNO_CONFIG:CONN_CONSISTENCY", "dc_quorum"]));
+        world.send(client, client, &request(["SET", &format!("k{client}"), &"x".repeat(1_500_000)]));
+    }
+    world.run(30_000);
+    // The requests may time out meanwhile.
+    world.replies.clear();
+    assert_eq!(cause(&mut world), None);
+}
+
 /// Fills a sorted set, and then sends a request through the first and the last node, every 50 ms.
 fn cause_of_writes(racks: &[usize], members: usize, line: impl Fn(usize) -> String) -> Option<Cause> {
     let mut world = start(racks);
@@ -116,14 +130,14 @@ fn a_lost_datastore_may_cost_one_copy() {
 }
 
 #[test]
-fn an_ordered_rebuild_copies_each_key_twice() {
+fn an_ordered_rebuild_copies_each_key_once() {
     let mut world = filled(&[3]);
     assert!(world.rebuild(1));
     assert!((0..10_000).any(|_| {
         world.step();
         world.is_settled(true)
     }));
-    assert_eq!(cause(&mut world), Some(Cause::DoubleCopies));
+    assert_eq!(cause(&mut world), None);
 }
 
 #[test]

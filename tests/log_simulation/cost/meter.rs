@@ -86,7 +86,7 @@ impl Meter {
     }
 
     pub(super) fn allowance(&self, cause: Cause) -> Amount {
-        self.allowances[cause as usize] + self.all_rebuilds() * u64::from(cause == Cause::DoubleCopies)
+        self.allowances[cause as usize]
     }
 
     fn all_rebuilds(&self) -> Amount {
@@ -236,11 +236,7 @@ impl Meter {
         self.needed += Amount(self.shape.second().0.map(|part| (part * PERIOD).div_ceil(1000)));
         if self.now >= self.disturbed_until {
             self.recent.drain(..self.recent.partition_point(|recent| recent.at + NEAR < self.now));
-            if self.rebuilds > 0 {
-                let all = self.all_rebuilds();
-                self.needed += all;
-                self.allow(Cause::DoubleCopies, all);
-            }
+            self.needed += self.all_rebuilds();
             (self.rebuilds, self.backlog) = (0, 0);
             return;
         }

@@ -36,12 +36,10 @@ pub enum Cause {
     WholeKeyCopies,
     /// A datastore gets the text of a script with each call.
     ScriptTexts,
-    /// A rebuild copies each key twice.
-    DoubleCopies,
     Unexplained,
 }
 
-const KNOWN: [Cause; 3] = [Cause::WholeKeyCopies, Cause::ScriptTexts, Cause::DoubleCopies];
+const KNOWN: [Cause; 2] = [Cause::WholeKeyCopies, Cause::ScriptTexts];
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Violation {

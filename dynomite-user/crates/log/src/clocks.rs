@@ -31,7 +31,7 @@ const DATASTORE_MICROS_MIN: i64 = 1_000_000;
 /// The host's clock has not jumped if it has moved by less against the monotonic clock.
 const STEP_MICROS: u64 = 100_000;
 
-/// The replicas have samples so long after they have met, unless one of them has an earlier release.
+/// After a jump without samples the clock waits so long for another replica to be heard.
 const SAMPLING_TIME: Duration = Duration::from_secs(3);
 
 /// The times in a report.
@@ -75,8 +75,8 @@ pub struct Clocks {
     /// A majority of the replicas has no earlier clock than the first sample, and one has no later clock than the second.
     majority: Option<(Sample, Sample)>,
     verdict: Verdict,
-    /// Until then a jump of this clock waits for the first samples.
-    doubted_until: Moment,
+    /// When the clock has jumped, unless samples have judged it since.
+    jumped_at: Option<Moment>,
     /// The last second that the clock has shown while it was ahead. The datastore may have expired all keys up to that time.
     ahead_until: u64,
 }
@@ -98,7 +98,7 @@ impl Clocks {
     pub fn set_time(&mut self, now: Moment, wall_micros: u64) -> bool {
         let before = std::mem::replace(&mut self.own, epoch(wall_micros, now));
         if before != 0 && before.abs_diff(self.own) > WRONG_MICROS.cast_unsigned() {
-            self.doubted_until = now + SAMPLING_TIME;
+            self.jumped_at = Some(now);
         }
         let has_changed = self.judge();
         if self.verdict == Verdict::Ahead {
@@ -148,6 +148,9 @@ impl Clocks {
         let minority = members.replicas().count() / 2;
         self.majority = samples.iter().rev().nth(minority).copied().zip(samples.get(minority).copied());
         self.judge();
+        if self.majority.is_some() || self.is_confirmed(members) {
+            self.jumped_at = None;
+        }
     }
 
     fn judge(&mut self) -> bool {
@@ -164,9 +167,11 @@ impl Clocks {
         self.verdict != Verdict::Right
     }
 
-    /// Returns true if the clock has jumped, and no majority can say yet whether it is right now.
-    pub fn is_doubted(&self, now: Moment) -> bool {
-        now < self.doubted_until && self.majority.is_none() && Rule::WrongClock.holds()
+    /// Returns true if the clock has jumped, and no majority can say yet whether it is right now. That lasts as long as
+    /// `has_deputy` says that another replica, which sends samples, can take the calls.
+    pub fn is_doubted(&self, now: Moment, has_deputy: impl FnOnce() -> bool) -> bool {
+        let jumped_at = self.jumped_at.filter(|_| self.majority.is_none() && Rule::WrongClock.holds());
+        jumped_at.is_some_and(|at| now.since(at) < SAMPLING_TIME || has_deputy())
     }
 
     pub fn ahead_until(&self) -> u64 {

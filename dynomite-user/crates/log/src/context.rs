@@ -12,7 +12,7 @@ use crate::call::{Caller, Outcome};
 use crate::executed::ExecutedCalls;
 use crate::message::{Envelope, Message};
 use crate::position::{NodeId, Vector};
-use crate::record::{Frame, Record, Segment};
+use crate::record::{FilePiece, Frame, Record, Segment};
 use crate::recorder::Recorder;
 use crate::rules::invariant;
 use crate::settings::{Names, Settings};
@@ -28,6 +28,7 @@ pub struct ShardOutput {
     pub records: Frame,
     /// After these records a new file begins.
     pub segment: Option<Segment>,
+    pub pieces: Vec<FilePiece>,
     pub closes_datastore: bool,
     pub to_datastore: Vec<u8>,
     pub messages: Vec<(NodeId, Envelope)>,
@@ -79,7 +80,8 @@ impl Deref for Context {
 
 impl Context {
     pub fn new(settings: Settings, id: NodeId, seed: u64) -> Context {
-        let (names, recorder, bytes_max) = (Names::of(&settings).into(), Recorder::new(&settings), settings.bytes_max);
+        let (names, recorder, bytes_max) =
+            (Names::of(&settings).into(), Recorder::new(&settings), settings.limits.memory);
         let settings = Arc::new(settings);
         Context {
             view: View { settings, id, bytes_max, is_willing: true, publishes_inherited: true, ..View::default() },

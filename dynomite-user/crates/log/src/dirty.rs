@@ -2,6 +2,7 @@
 //! Owns: the table, and its records. Every change that must outlast the process is recorded in the step that makes it.
 
 mod elements;
+mod stale;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,6 +18,7 @@ use crate::message::{Content, Trouble};
 use crate::position::NodeId;
 use crate::record::{Frame, Record, RecordedKey};
 use crate::rules::invariant;
+use crate::stale::{StaleKeys, Staleness};
 use crate::view::View;
 
 /// A request for copies is given up after this time.
@@ -58,6 +60,7 @@ pub struct DirtyKey {
     is_urgent: bool,
     /// Since when no other replica is known to have a better value.
     unanswered_since: Option<Moment>,
+    staleness: Option<Staleness>,
 }
 
 impl DirtyKey {
@@ -107,6 +110,14 @@ impl DirtyKey {
         self.trouble != Trouble::Differs
     }
 
+    pub fn is_awaited(&self) -> bool {
+        self.staleness == Some(Staleness::Awaited)
+    }
+
+    pub fn is_stale(&self) -> bool {
+        self.staleness.is_some()
+    }
+
     /// Returns true if that replica may have a better value.
     pub fn may_ask(&self, id: NodeId, now: Moment) -> bool {
         let is_chosen = self.source.is_none_or(|(source, until)| source == id || until <= now);
@@ -120,16 +131,24 @@ pub struct DirtyKeys {
     counts: [usize; 4],
     /// The keys among them whose value the datastore has refused.
     refused: BTreeSet<Bytes>,
+    stale: StaleKeys,
+    /// The number of stale keys that are in `keys`.
+    admitted: usize,
 }
 
 /// Questions.
 impl DirtyKeys {
     pub fn len(&self) -> usize {
-        self.keys.len()
+        self.keys.len() + self.stale.len() - self.admitted
+    }
+
+    /// Returns the size that the table takes at the start of a file, at most.
+    pub fn saved_bytes(&self) -> usize {
+        256 * self.keys.len() + self.stale.bytes()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.keys.is_empty()
+        self.len() == 0
     }
 
     pub fn count(&self, trouble: Trouble) -> usize {
@@ -138,12 +157,12 @@ impl DirtyKeys {
 
     /// Returns true if the datastore has a value that is known to be wrong.
     pub fn has_tainted(&self) -> bool {
-        self.count(Trouble::Tainted) > 0
+        self.count(Trouble::Tainted) > 0 || self.stale.has(Staleness::Decided)
     }
 
     /// Returns true if another replica is asked for any key.
     pub fn wants_any(&self) -> bool {
-        self.len() > self.count(Trouble::Differs)
+        self.keys.len() > self.count(Trouble::Differs)
     }
 
     pub fn get(&self, key: &[u8]) -> Option<&DirtyKey> {
@@ -151,7 +170,7 @@ impl DirtyKeys {
     }
 
     pub fn trouble(&self, key: &[u8]) -> Option<Trouble> {
-        self.get(key).map(|dirty| dirty.trouble)
+        self.get(key).map(|dirty| dirty.trouble).or_else(|| self.stale.get(key).map(Staleness::trouble))
     }
 
     pub fn extended_to(&self, key: &[u8]) -> u64 {
@@ -159,7 +178,7 @@ impl DirtyKeys {
     }
 
     pub fn is_wanted(&self, key: &[u8]) -> bool {
-        self.get(key).is_some_and(DirtyKey::is_wanted)
+        self.trouble(key) > Some(Trouble::Differs)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &DirtyKey)> {
@@ -176,6 +195,9 @@ impl DirtyKeys {
         let Some(dirty) = self.get(key).filter(|dirty| dirty.is_wanted()) else { return false };
         if view.wall_micros / 1000 < dirty.extended_to {
             return true;
+        }
+        if dirty.trouble == Trouble::Lacks && matches!(dirty.staleness, Some(Staleness::Behind | Staleness::Ahead)) {
+            return false;
         }
         let may_have_it = |id: NodeId| {
             id != view.id
@@ -195,7 +217,7 @@ impl DirtyKeys {
 
     /// Returns the records with which a new file begins.
     pub fn records(&self) -> impl Iterator<Item = Record> {
-        self.keys.keys().flat_map(|key| self.records_of(key))
+        self.stale.saved().map(Record::Stale).chain(self.keys.keys().flat_map(|key| self.records_of(key)))
     }
 
     fn records_of(&self, key: &[u8]) -> impl Iterator<Item = Record> {
@@ -209,8 +231,8 @@ impl DirtyKeys {
 
 /// Keys enter and leave the table.
 impl DirtyKeys {
-    pub fn recover(recorded: impl Iterator<Item = (Bytes, RecordedKey)>, now: Moment) -> DirtyKeys {
-        let mut table = DirtyKeys::default();
+    pub fn recover(recorded: impl Iterator<Item = (Bytes, RecordedKey)>, stale: StaleKeys, now: Moment) -> DirtyKeys {
+        let mut table = DirtyKeys { stale, ..DirtyKeys::default() };
         for (key, RecordedKey { trouble, extended_to, is_refused }) in recorded {
             table.raise(&key, trouble, true, now);
             table.change(&key, |dirty| dirty.extended_to = extended_to);
@@ -223,7 +245,9 @@ impl DirtyKeys {
     }
 
     pub fn mark(&mut self, key: &[u8], trouble: Trouble, now: Moment, records: &mut Frame) {
-        if self.raise(key, trouble, true, now) {
+        // The copy of a stale key mends any lesser trouble.
+        let is_covered = trouble < Trouble::Tainted && !self.keys.contains_key(key) && self.is_wanted(key);
+        if !is_covered && self.raise(key, trouble, true, now) {
             self.record(key, records);
         }
     }
@@ -246,7 +270,14 @@ impl DirtyKeys {
     }
 
     pub fn clear(&mut self, key: &[u8], records: &mut Frame) {
-        let Some((key, dirty)) = self.keys.remove_entry(key) else { return };
+        let was_stale = self.stale.remove(key);
+        let Some((key, dirty)) = self.keys.remove_entry(key) else {
+            if was_stale {
+                records.push(&Record::Dirty(Bytes::copy_from_slice(key), None));
+            }
+            return;
+        };
+        self.admitted -= usize::from(dirty.staleness.is_some());
         self.refused.remove(&key);
         self.counts[dirty.trouble as usize] -= 1;
         invariant!(self.counts.iter().sum::<usize>() == self.keys.len(), "each dirty key is counted once");
@@ -282,8 +313,10 @@ impl DirtyKeys {
                 is_absent: false,
                 is_urgent: false,
                 unanswered_since: None,
+                staleness: None,
             };
             self.keys.insert(Bytes::copy_from_slice(key), dirty);
+            self.follow_staleness(key, now);
             return true;
         };
         dirty.on_mark(now);
@@ -348,7 +381,10 @@ impl DirtyKeys {
     /// This replica writes a key. Returns false if the effect must not carry its probe: a value that is known to be wrong must
     /// not make other replicas doubt theirs. A key that may only have ended too early has its probe all the same, because the
     /// others need it to find the update's life.
-    pub fn on_own_write(&mut self, key: &[u8]) -> bool {
+    pub fn on_own_write(&mut self, key: &[u8], now: Moment) -> bool {
+        if self.stale.get(key) > Some(Staleness::Prevails) {
+            self.admit(key, now);
+        }
         let Some(dirty) = self.keys.get_mut(key).filter(|dirty| dirty.is_wanted()) else { return true };
         dirty.is_written = true;
         dirty.trouble == Trouble::Lacks && dirty.source.is_none() && !self.refused.contains(key)
@@ -414,7 +450,9 @@ impl DirtyKeys {
             if is_extended && dirty.awaits_examination || !others.iter().all(|id| dirty.lacking.contains(id)) {
                 continue;
             }
-            let gives_way = dirty.trouble == Trouble::Tainted && (dirty.is_spoiled || is_behind) && !others.is_empty();
+            let is_worse = dirty.staleness.is_some_and(|staleness| staleness != Staleness::Ahead);
+            let gives_way = (dirty.trouble == Trouble::Tainted && (dirty.is_spoiled || is_behind) || is_worse)
+                && !others.is_empty();
             if gives_way && view.now.since(*dirty.unanswered_since.get_or_insert(view.now)) < GIVE_WAY {
                 dirty.lacking.clear();
             } else {

@@ -269,6 +269,11 @@ impl Election {
         }
     }
 
+    /// The log has skipped these entries, for which a client has waited.
+    pub fn note_skipped(&mut self, awaited: &Vector) {
+        self.awaited.join(&awaited.filtered(|origin, _| origin != self.base.stream));
+    }
+
     /// Appends an entry that another replica has sent as committed, and that the log accepts.
     pub fn append_received(&mut self, entry: Arc<Entry>, store: &mut Store, cx: &mut Context) {
         if entry.origin == self.base.stream {

@@ -11,12 +11,13 @@
 //! | `position`, `entry`, `effect`, `store` | the log in memory |
 //! | `call`, `router`, `executed`, `cached_reads` | a client's requests, the replica that executes them, and their repetitions |
 //! | `replica`, `batch`, `scan`, `marker`, `recorder` | the transactions on this node's datastore |
-//! | `merge`, `dirty` | concurrent writes, and keys that need a copy |
+//! | `merge`, `dirty`, `stale` | concurrent writes, and keys that need a copy |
+//! | `reduced`, `key_table` | what remains of the entries that an absent replica lacks |
 //! | `clocks`, `stamps` | the time that orders concurrent writes |
 //! | `history`, `identity`, `phase`, `key_counts`, `loss` | whose data count, and what a datastore is good for |
 //! | `election` | the leader of a datacenter, and its decisions |
 //! | `shard`, `members`, `view`, `context`, `writer` | the replicas of one shard, and all shards of a node |
-//! | `message`, `outbox`, `peers`, `record`, `version` | the wire and the disk |
+//! | `message`, `outbox`, `peers`, `record`, `encoding`, `version` | the wire and the disk |
 
 mod batch;
 mod cached_reads;
@@ -26,11 +27,13 @@ mod context;
 mod dirty;
 mod effect;
 mod election;
+mod encoding;
 mod entry;
 mod executed;
 mod history;
 mod identity;
 mod key_counts;
+mod key_table;
 mod loss;
 mod marker;
 mod members;
@@ -42,12 +45,14 @@ mod phase;
 mod position;
 pub mod record;
 mod recorder;
+mod reduced;
 mod replica;
 mod router;
 pub mod rules;
 mod scan;
 mod settings;
 mod shard;
+mod stale;
 mod stamps;
 mod status;
 mod store;
@@ -65,9 +70,10 @@ pub use marker::may_have_wrong_keys;
 pub use marker::{ONLY_FIRST_DATABASE, first_marker};
 pub use members::Ring;
 pub use position::{NodeId, Vector};
+pub use record::FilePiece;
 pub use recorder::bare_libraries;
 pub use replica::{Left, Remainder};
-pub use settings::Settings;
+pub use settings::{Limits, Settings};
 pub use status::{Counts, PeerLag, Status};
 pub use version::Version;
 pub use writer::{EndTimer, EndsLog, FileChange, Output, Writer};

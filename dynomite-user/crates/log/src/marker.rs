@@ -3,8 +3,8 @@
 use dynomite_ring::TokenSet;
 use serde::{Deserialize, Serialize};
 
+use crate::encoding::write_value;
 use crate::entry::{Entry, Term};
-use crate::message::write_value;
 use crate::position::{GENERATION, NodeId, Origin, Vector};
 
 const VERSION: u8 = 1;

@@ -8,11 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::call::{Call, Outcome};
 use crate::clocks::Reading;
+use crate::encoding::{LENGTH_BYTES, set_length, split_framed, write_value};
 use crate::entry::{Base, Entry, Term};
-use crate::history::Span;
+use crate::history::{Offer, Span};
 use crate::key_counts::{Class, KeyCounts};
 use crate::loss::Loss;
 use crate::position::{NodeId, Origin, Vector};
+use crate::reduced::Written;
 use crate::version::{Announcement, Version};
 
 /// A message with the sender's hybrid logical clock.
@@ -91,7 +93,7 @@ pub(crate) enum Message {
         keys: Vec<Bytes>,
         after: Vector,
     },
-    /// `taken`: the entries that the images contain.
+    /// `taken`: the entries that the images contain. A long `Want` gets several answers, and an empty one if the rest is too large.
     Images {
         id: u64,
         images: Vec<Image>,
@@ -151,6 +153,13 @@ pub(crate) enum Message {
         round: u64,
         origin: Origin,
     },
+    /// Asks for the reduced keys with writes that `logged` lacks, from this bucket on.
+    WantPage {
+        id: u64,
+        bucket: u16,
+        logged: Vector,
+    },
+    Page(Box<Page>),
 }
 
 impl Message {
@@ -161,6 +170,7 @@ impl Message {
             Message::Call { route: Route::HomeAfter(_), .. } => Version::HISTORIES,
             Message::WantSample { .. } | Message::Sample(_) | Message::Accepted(_) => Version::HISTORIES,
             Message::Piece(_) | Message::Heartbeat { .. } | Message::HeartbeatReply { .. } => Version::HISTORIES,
+            Message::WantPage { .. } | Message::Page(_) => Version::HISTORIES,
             _ => Version::OLDEST,
         }
     }
@@ -267,7 +277,8 @@ pub(crate) struct ReplicaReport {
 
 impl ReplicaReport {
     pub fn span(&self) -> Span<'_> {
-        Span { floor: &self.floor, logged: &self.logged }
+        let (offer, is_whole) = (self.history.offer.as_ref(), self.content == Content::Whole);
+        Span { floor: &self.floor, logged: &self.logged, offer, is_whole }
     }
 
     /// Returns true if this replica has made the entries of that stream at `dc_one`.
@@ -291,6 +302,13 @@ pub(crate) struct History {
     pub keys: KeyCounts,
     pub loss: Loss,
     pub files: FileState,
+    pub offer: Option<Offer>,
+    /// The replica fetches a list of reduced keys.
+    pub is_listing: bool,
+    /// Its datastore lacks writes of entries that it has skipped.
+    pub has_stale_keys: bool,
+    /// It gets entries or keys from another datacenter, and needs further ones.
+    pub is_fed_from_afar: bool,
 }
 
 /// The files from which a replica has started.
@@ -411,38 +429,19 @@ pub(crate) struct Sample {
     pub counts: KeyCounts,
 }
 
-pub(crate) const LENGTH_BYTES: usize = 4;
-
-/// Appends a value in the format of `postcard`.
-pub(crate) fn write_value(value: &impl Serialize, out: &mut Vec<u8>) {
-    struct Append<'a>(&'a mut Vec<u8>);
-    impl postcard::ser_flavors::Flavor for Append<'_> {
-        type Output = ();
-        fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-            self.0.extend_from_slice(bytes);
-            Ok(())
-        }
-        fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-            self.0.push(byte);
-            Ok(())
-        }
-        fn finalize(self) -> postcard::Result<()> {
-            Ok(())
-        }
-    }
-    postcard::serialize_with_flavor(value, Append(out)).expect("the types of the log can be serialized");
-}
-
-/// Writes the length of the rest into the first bytes of a frame.
-pub(crate) fn set_length(frame: &mut [u8]) {
-    let (length, rest) = frame.split_at_mut(LENGTH_BYTES);
-    length.copy_from_slice(&u32::try_from(rest.len()).unwrap_or(u32::MAX).to_le_bytes());
-}
-
-/// Returns the bytes behind a length, and the rest. `None`: they are incomplete.
-pub(crate) fn split_framed(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (len, rest) = bytes.split_first_chunk::<LENGTH_BYTES>()?;
-    rest.split_at_checked(u32::from_le_bytes(*len) as usize)
+/// A part of the list of reduced keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Page {
+    pub id: u64,
+    /// The flag of a key says that the sender's datastore may lack some of these writes.
+    pub keys: Vec<(bool, Bytes, Written)>,
+    pub flushes: Vec<Arc<Entry>>,
+    /// The bucket of the next page.
+    pub next: Option<u16>,
+    pub floor: Vector,
+    pub applied: Vector,
+    /// The stream of the decisions of the sender's datacenter.
+    pub stream: Origin,
 }
 
 /// The bytes of a link are no message.

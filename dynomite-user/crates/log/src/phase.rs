@@ -1,11 +1,12 @@
 //! The phase of a replica: what its datastore is good for. `docs/internals/log.md` has the diagram.
 //! Owns: the moves between the phases, all of which go through `Phase::enter`.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
 
+use crate::key_table::KeyTable;
 use crate::marker::{Executed, Marker};
 use crate::message::Content;
 use crate::position::{NodeId, Vector};
@@ -42,7 +43,9 @@ pub struct Seeking {
 pub struct Rebuild {
     pub step: RebuildStep,
     /// The keys that effects have written during the scans. Each is dirty or has its right value, so the scans skip it.
-    pub written: HashSet<Box<[u8]>>,
+    pub written: KeyTable,
+    /// The keys that the scans have listed, if the datastore's own keys follow those of the source.
+    pub covered: KeyTable,
 }
 
 #[derive(Clone)]

@@ -21,7 +21,7 @@ impl Origin {
 pub(crate) const GENERATION: Origin = Origin(1);
 
 /// The order of concurrent entries: a hybrid logical clock, and the origin to break ties.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Stamp(pub u64, pub Origin);
 
 /// The top bits of a stamp are its era (`stamps`). The others have the microseconds since 1970, which fit until the year 2112.

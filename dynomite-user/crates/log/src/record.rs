@@ -4,6 +4,8 @@
 //! A frame is a length of four bytes, records in the format of `postcard`, and the CRC-32 of both. Numbers are little-endian.
 //! The records of one step share a frame, so a write that a crash or a full disk cuts leaves all of them or none.
 
+mod reader;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -11,12 +13,17 @@ use bytes::Bytes;
 use dynomite_ring::TokenSet;
 use serde::{Deserialize, Serialize};
 
+use crate::encoding::{LENGTH_BYTES, set_length, split_framed, write_value};
 use crate::entry::{Base, Entry, Term};
 use crate::loss::Loss;
 use crate::marker::Lineage;
-use crate::message::{LENGTH_BYTES, Trouble, set_length, split_framed, write_value};
+use crate::message::Trouble;
 use crate::position::{NodeId, Origin, Vector};
+use crate::reduced::{self, Reduced};
+use crate::stale::{self, StaleKeys};
 use crate::version::Version;
+pub use reader::FilePiece;
+pub(crate) use reader::Reader;
 
 /// The number of the format follows. Format 2 has one record in each frame, and is read like format 3.
 const HEADER_START: &str = "dynomite log ";
@@ -65,6 +72,10 @@ pub(crate) enum Record {
     Files(Vec<FileStart>),
     /// The last loss, and the time up to which losses are accepted.
     Loss(Loss, u64),
+    Reduced(reduced::Saved),
+    /// A key is stale until a record says that it is no longer dirty.
+    Stale(stale::Saved),
+    Skip(Box<Skip>),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,8 +98,19 @@ pub(crate) struct State {
 pub(crate) struct FileStart {
     /// The file and the later ones have all entries behind these.
     pub logged: Vector,
-    /// The size of the file, or that of its entries in memory if that is greater.
+    /// The size of its records behind the start, or that of their entries in memory if that is greater.
     pub bytes: u64,
+    pub disk_bytes: u64,
+}
+
+/// The last skip of a complete replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Skip {
+    /// A datastore that has reached the first position counts as having the second one.
+    pub from: Vector,
+    pub to: Vector,
+    /// The skipped flushes that the datastore has yet to execute.
+    pub flushes: Vec<Arc<Entry>>,
 }
 
 /// The start of a new file.
@@ -107,10 +129,10 @@ pub struct Segment {
 impl Record {
     /// Returns the first version whose files have this record.
     pub(crate) fn since(&self) -> Version {
-        if let Record::Parent(_) | Record::Files(_) | Record::Loss(..) = self {
-            Version::HISTORIES
-        } else {
-            Version::OLDEST
+        match self {
+            Record::Parent(_) | Record::Files(_) | Record::Loss(..) => Version::HISTORIES,
+            Record::Reduced(_) | Record::Stale(_) | Record::Skip(_) => Version::HISTORIES,
+            _ => Version::OLDEST,
         }
     }
 
@@ -187,6 +209,9 @@ pub struct Recovered {
     pub(crate) entries: Vec<Arc<Entry>>,
     pub(crate) proposed: VecDeque<Arc<Entry>>,
     pub(crate) dirty: BTreeMap<Bytes, RecordedKey>,
+    pub(crate) stale: StaleKeys,
+    pub(crate) reduced: Reduced,
+    pub(crate) skip: Skip,
     pub(crate) parent: Vector,
     pub(crate) files: Vec<FileStart>,
     pub(crate) loss: Loss,
@@ -217,7 +242,10 @@ impl Recovered {
         let is_cut = rest.len() < file.len() && split_framed(rest).is_none_or(|(_, after)| after.len() < 4);
         self.is_damaged |= !is_cut || Frame::ends(rest);
         let bytes = self.entries[earlier..].iter().map(|entry| entry.bytes()).sum::<usize>().max(file.len());
-        self.files.last_mut().into_iter().for_each(|last| last.bytes = bytes as u64);
+        self.files
+            .last_mut()
+            .into_iter()
+            .for_each(|last| (last.bytes, last.disk_bytes) = (bytes as u64, file.len() as u64));
         let mut logged = Vector::default();
         self.entries.iter().for_each(|entry| logged.raise(entry.origin, entry.number));
         Ok(logged)
@@ -240,7 +268,9 @@ impl Recovered {
     fn add(&mut self, record: Record) {
         self.is_closed = record == Record::Closed;
         match record {
-            Record::Begin => (self.proposed, self.dirty, self.files) = Default::default(),
+            Record::Begin => {
+                (self.proposed, self.dirty, self.files, self.stale, self.reduced, self.skip) = Default::default();
+            }
             Record::State(state) => (self.tokens, self.state) = (TokenSet::new(state.ranges.clone()), Some(*state)),
             Record::Entry(entry) => self.entries.push(entry),
             Record::Proposed(entry) => self.proposed.push_back(entry),
@@ -253,7 +283,10 @@ impl Recovered {
             Record::Extended(key, deadline) => {
                 self.dirty.entry(key).and_modify(|key| key.extended_to = deadline);
             }
-            Record::Dirty(key, None) => _ = self.dirty.remove(&key),
+            Record::Dirty(key, None) => _ = (self.dirty.remove(&key), self.stale.remove(&key)),
+            Record::Reduced(saved) => self.reduced.load(saved),
+            Record::Stale(saved) => self.stale.load(saved),
+            Record::Skip(skip) => self.skip = *skip,
             Record::Applied(applied) => self.applied = applied,
             Record::Delivered(id, applied) => _ = self.delivered.insert(id, applied),
             Record::Parent(parent) => self.parent = parent,

@@ -20,6 +20,7 @@
 //! | `execute`, `scripts`, `libraries`, `markers` | the other parts of a batch: calls, and the marker |
 //! | `held`, `void` | replies that wait for a majority, and decisions that never get one |
 //! | `streams`, `delivery`, `truncation` | receives entries, and drops them |
+//! | `reduction`, `backlog`, `bridge` | keeps what an absent replica lacks; gives it the entries, or takes it past them |
 //! | `lacking`, `eviction` | keeps decisions from keys that the datastore lacks |
 //! | `audit`, `samples` | notices a datastore that has lost most of its keys |
 //! | `source`, `rebuild`, `copying`, `readings` | finds the source of all keys; gets and gives their values |
@@ -32,7 +33,9 @@
 mod apply;
 mod archive;
 mod audit;
+mod backlog;
 mod batches;
+mod bridge;
 mod copying;
 mod delivery;
 mod elements;
@@ -55,6 +58,7 @@ mod pace;
 mod readings;
 mod rebuild;
 mod recovery;
+mod reduction;
 mod replay;
 mod retirement;
 mod samples;
@@ -82,6 +86,7 @@ use crate::merge::Window;
 use crate::message::{Fitness, Message, Report, Trouble};
 use crate::phase::{Phase, Stop};
 use crate::position::{NodeId, Origin, Vector};
+use crate::reduced::Reduced;
 use crate::rules::invariant;
 use crate::scan::START;
 use crate::store::Store;
@@ -98,6 +103,10 @@ pub struct Replica {
     dirty: DirtyKeys,
 
     store: Store,
+    reduced: Reduced,
+    reduction: reduction::Reduction,
+    backlog: backlog::Backlog,
+    bridge: bridge::Bridge,
     election: Election,
     streams: streams::Streams,
     delivery: delivery::Delivery,
@@ -106,6 +115,7 @@ pub struct Replica {
     archive: archive::Archive,
     replay: replay::Replay,
     loss: Loss,
+    losses: losses::Found,
 
     /// The committed entries that the datastore has.
     applied: Vector,
@@ -117,7 +127,7 @@ pub struct Replica {
     markers: markers::Markers,
     pace: pace::Pace,
     libraries: libraries::Libraries,
-    listing: flush::Listing,
+    listing: Option<flush::Listing>,
     copying: copying::Copying,
     image_rate: image_rate::ImageRate,
     questions: readings::Questions,
@@ -162,7 +172,9 @@ impl Replica {
 
     /// Takes the replica out of a report if its log cannot merge with this one.
     pub fn screen(&mut self, from: NodeId, report: &mut Report, view: &View) {
-        if self.rivals.screen(from, report, Span { floor: self.store.floor(), logged: self.store.logged() }, view) {
+        let (offer, is_whole) = (self.offer(), self.phase.is_whole());
+        let own = Span { floor: self.store.floor(), logged: self.store.logged(), offer: offer.as_ref(), is_whole };
+        if self.rivals.screen(from, report, own, view) {
             self.election.on_peer_gone(from);
         }
     }
@@ -186,6 +198,8 @@ impl Replica {
             Message::Entries { entries, more } => self.on_entries(from, entries, more, cx),
             _ if !cx.members.is_replica(from) => {}
             Message::Fetch { logged } => self.on_fetch(from, &logged, cx),
+            Message::WantPage { id, bucket, logged } => self.on_want_page(from, (id, bucket), &logged, cx),
+            Message::Page(page) => self.on_page(*page, cx),
             Message::Scan { ref cursor, .. } if *cursor == START => self.audit.hold_scan(from, message, cx.now),
             Message::WantSample { id, class, cursor } => self.samples.serve(from, id, class, cursor),
             Message::Sample(sample) => self.audit.on_sample(sample, cx.now),
@@ -229,6 +243,7 @@ impl Replica {
         self.report_suspects(cx);
         self.accept_entries(cx);
         while self.election.accept_appends(&mut self.store, cx) && self.accept_entries(cx) {}
+        self.continue_fetch(cx);
         self.advance_audit(cx);
         let fitness = self.fitness(cx);
         if !cx.members.is_replica(cx.id) {
@@ -249,6 +264,7 @@ impl Replica {
         self.election.acknowledge(is_clean, cx);
         self.release_held(cx);
         self.give_up_decisions(cx);
+        self.reduce_if_due(cx);
         self.continue_rebuild(cx);
         self.ask_for_keys(cx);
         self.time_untainted(cx.now);
@@ -260,6 +276,7 @@ impl Replica {
         self.copying.forget_question(to);
         self.audit.forget_question(to);
         self.streams.forget_fetch(to);
+        self.bridge.forget_question(to);
     }
 
     /// Does the periodic work.
@@ -267,10 +284,11 @@ impl Replica {
         if self.phase.is_deleting() {
             return;
         }
-        self.fetch_missing(cx);
+        self.streams.review_soon();
         self.truncate(cx);
         self.settle_unanswerable(cx);
         self.forget_answers(cx);
+        self.report_found(cx);
     }
 
     /// This replica is now that of a part of its shard, and has no files yet.
@@ -278,7 +296,7 @@ impl Replica {
         self.markers.set_tokens(&cx.tokens);
         // The first file of the part has the keys that stay.
         self.dirty.clear_unless(|key| cx.holds(key), &mut Default::default());
-        self.listing.retain(cx);
+        self.listing.iter_mut().for_each(|listing| listing.retain(cx));
         self.restart_deletion();
         self.begin_file(true, cx);
     }

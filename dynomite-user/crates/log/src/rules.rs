@@ -79,6 +79,12 @@ pub enum Rule {
     Replay,
     /// Heartbeats overtake the decisions on a slow link.
     Heartbeat,
+    /// An effect is merged with the reduced writes of its key.
+    Reduction,
+    /// A complete replica copies the reduced keys, instead of being rebuilt.
+    Bridge,
+    /// A write that reduced writes overrule is reported as a loss.
+    Overruled,
 }
 
 #[cfg(feature = "testing")]

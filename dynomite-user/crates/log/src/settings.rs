@@ -9,6 +9,15 @@ use dynomite_ring::{Partitioner, Token, TokenSet};
 use crate::position::Vector;
 use crate::version::Version;
 
+/// The bytes that the logs of all shards may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// The limit of the entries and the reduced keys. The files have the same in any case.
+    pub memory: usize,
+    /// The limit of the files while they keep further entries for another replica.
+    pub disk: u64,
+}
+
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// A checksum of the cluster's name.
@@ -21,8 +30,8 @@ pub struct Settings {
     pub refuses_foreign_keys: bool,
     /// The first commands of a connection to the datastore. Each has one reply.
     pub greeting: Vec<Vec<u8>>,
-    /// The limit of the entries of all shards in memory. The files have the same entries.
-    pub bytes_max: usize,
+    /// `Writer::set_limits` changes them.
+    pub limits: Limits,
     /// How many keys a second a replica may copy from others.
     pub keys_per_second: u32,
     /// How long a stable entry is kept, for a datastore that restarts without its last writes.
@@ -50,8 +59,8 @@ impl Default for Settings {
             partitioner: Partitioner::default(),
             refuses_foreign_keys: false,
             greeting: Vec::new(),
-            bytes_max: 256 << 20,
-            keys_per_second: 25_000,
+            limits: Limits { memory: 256 << 20, disk: 0 },
+            keys_per_second: 100_000,
             retention: Duration::from_secs(3),
             alone_time: Duration::from_secs(2),
             adopts_keys: true,

@@ -23,7 +23,7 @@ pub struct Counts {
     pub decisions_void: u64,
     pub calls_forwarded: u64,
     pub calls_failed: u64,
-    /// Entries that were dropped at the size limit, although a replica lacks them.
+    /// Entries that have left the memory at its limit, although a replica may lack them.
     pub entries_overflowed: u64,
     pub rebuilds: u64,
     /// How often a datastore had under half of the keys of the other replicas.

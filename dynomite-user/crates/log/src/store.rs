@@ -104,7 +104,13 @@ impl Store {
         std::iter::from_fn(move || self.next(&vector).inspect(|entry| vector.set(entry.origin, entry.number)))
     }
 
-    /// Returns when the oldest such entry was appended.
+    /// Returns the entries that `to` includes and `from` does not, stream by stream.
+    pub fn between<'a>(&'a self, from: &'a Vector, to: &'a Vector) -> impl Iterator<Item = &'a Arc<Entry>> {
+        let numbers = |(origin, last)| (from.get(origin) + 1..=last).map(move |number| (origin, number));
+        to.iter().flat_map(numbers).filter_map(|(origin, number)| self.get(origin, number))
+    }
+
+    /// Returns when the oldest entry that the vector does not include was appended.
     pub fn waiting_since(&self, vector: &Vector) -> Option<Moment> {
         self.heads(vector).map(|stored| stored.at).min()
     }

@@ -45,7 +45,7 @@ pub struct View {
     pub misses_neighbour: bool,
     /// The node has no other replica. Then every key of the datastore belongs to this one, whatever its token is.
     pub is_alone: bool,
-    /// This replica's share of `Settings::bytes_max`.
+    /// This replica's share of `Limits::memory`.
     pub bytes_max: usize,
     /// The number of this node's replicas that share `Settings::keys_per_second`.
     pub copiers: u32,
@@ -71,8 +71,11 @@ impl View {
     /// replica, because this datastore would give keys wrong deadlines, and find them expired too early or too late.
     pub fn defers_to_clock(&self) -> bool {
         let may_be_outvoted = || self.members.group().count() > 1 && self.members.replicas().count() > 2;
+        let has_deputy = || {
+            self.version >= Version::HISTORIES && self.members.group().any(|id| self.peers.follows_log(id, self.now))
+        };
         self.clocks.is_wrong() && self.members.group().any(|id| self.clocks.is_right(id))
-            || self.clocks.is_doubted(self.now) && may_be_outvoted()
+            || self.clocks.is_doubted(self.now, has_deputy) && may_be_outvoted()
     }
 
     #[inline]
@@ -113,6 +116,21 @@ impl View {
     /// Returns true if the link to another replica has so long a backlog that new writes wait.
     pub fn is_congested(&self) -> bool {
         self.others().any(|member| self.peers.load(member.id, self.now) == Load::Congested)
+    }
+
+    /// Returns the part of a limit that falls to this shard by its tokens.
+    pub fn share_of(&self, limit: u64) -> u64 {
+        (limit as f64 * self.tokens.size() as f64 / self.ring.own.size().max(self.tokens.size()).max(1) as f64) as u64
+    }
+
+    pub fn is_near(&self, id: NodeId) -> bool {
+        self.members.group().any(|near| near == id)
+    }
+
+    /// Returns true if an earlier replica of this datacenter catches up from another one. This one then gets the same from there.
+    pub fn has_forerunner(&self) -> bool {
+        let mut earlier = self.members.group().take_while(|id| *id != self.id);
+        earlier.any(|id| self.peers.report(id, self.now).is_some_and(|report| report.history.is_fed_from_afar))
     }
 
     /// Returns this node's position among the replicas, by which they take turns.

@@ -38,9 +38,9 @@ use crate::context::Context;
 use crate::members::Ring;
 use crate::message::Envelope;
 use crate::position::NodeId;
-use crate::record::Segment;
+use crate::record::{FilePiece, Segment};
 use crate::replica::Replica;
-use crate::settings::Settings;
+use crate::settings::{Limits, Settings};
 use crate::shard::Shard;
 use crate::status::Status;
 use crate::version::{Negotiation, Version};
@@ -52,8 +52,9 @@ pub use ending::{EndTimer, EndsLog};
 pub struct Output {
     /// Each change with the id of its shard, in order.
     pub files: Vec<(u64, FileChange)>,
-    /// Read all files of these shards, also those that a start leaves out, and call `Writer::on_older_files` for each.
-    pub older_files: Vec<u64>,
+    /// Read so many last files of these shards, also those that a start leaves out, and call `Writer::on_older_files` for each.
+    pub older_files: Vec<(u64, usize)>,
+    pub pieces: Vec<(u64, FilePiece)>,
     /// Close the connection to the datastore, and call `Writer::on_datastore_lost`.
     pub closes_datastore: bool,
     pub to_datastore: Vec<u8>,
@@ -122,6 +123,21 @@ impl Writer {
         self.partition.is_due = true;
         self.note_neighbours();
         self.repartition();
+    }
+
+    pub fn set_limits(&mut self, limits: Limits) {
+        if self.cx.settings.limits != limits {
+            let settings = Arc::new(Settings { limits, ..Settings::clone(&self.cx.settings) });
+            self.set_all(|view| (view.settings, view.bytes_max) = (settings.clone(), limits.memory));
+            self.share();
+        }
+    }
+
+    /// Takes the bytes that `Output::pieces` has asked for.
+    pub fn on_file_piece(&mut self, shard: u64, piece: FilePiece, bytes: &[u8]) {
+        if let Some(Shard { replica: Some(replica), cx, .. }) = self.woken(shard) {
+            replica.on_file_piece(piece, bytes, cx);
+        }
     }
 
     /// A node that is not willing hands over the lead, and passes its calls to other replicas.
@@ -226,6 +242,7 @@ impl Writer {
         let mut out = std::mem::take(&mut shard.cx.out);
         self.out.files.extend(out.records.finish().map(|frame| (id, FileChange::Append(frame))));
         self.out.files.extend(out.segment.map(|segment| (id, FileChange::Begin(segment))));
+        self.out.pieces.extend(out.pieces.into_iter().map(|piece| (id, piece)));
         self.out.closes_datastore |= out.closes_datastore;
         self.send_to_datastore(Some(id), out.to_datastore);
         self.out.messages.append(&mut out.messages);
@@ -262,7 +279,7 @@ impl Writer {
         self.read_replicas().for_each(|(replica, cx)| status.add(replica.describe(cx)));
         let is_held = |cx: &Context| self.cx.ring.has(cx.id) && !self.cx.ring.own.includes(&cx.tokens);
         status.shards_held = self.replicas().filter(|(_, cx)| is_held(cx)).count();
-        status.bytes = self.replicas().map(|(replica, _)| replica.store().bytes()).sum();
+        status.bytes = self.replicas().map(|(replica, _)| replica.bytes()).sum();
         status.has_only_first_database =
             self.cx.settings.has_default_databases && self.cx.settings.databases.count == 1;
         status.is_needed = self.replicas().any(|(replica, cx)| replica.is_needed(cx));

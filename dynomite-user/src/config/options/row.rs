@@ -20,6 +20,28 @@ pub struct OptionRow {
     pub live: Option<fn(&mut Config, &Config)>,
 }
 
+/// `|config, value| …` stores the value. A row without it is accepted and ignored. `live field`: a running node takes another value
+/// when it reads the file again, without a restart.
+macro_rules! rows {
+    ($($name:literal $kind:expr, $unset:expr, $(live $($field:ident).+,)? $help:literal
+       $(, |$config:ident, $value:ident| $put:expr)?;)*) => {
+        &[$(OptionRow {
+            name: $name,
+            kind: $kind,
+            unset: $unset,
+            help: $help,
+            put: rows!(@put $($config, $value, $put)?),
+            live: rows!(@live $($($field).+)?),
+        },)*]
+    };
+    (@live $($field:ident).+) => { Some(|to, from| to.$($field).+.clone_from(&from.$($field).+)) };
+    (@live) => { None };
+    (@put $config:ident, $value:ident, $put:expr) => { |$config, $value| { $put; Ok(()) } };
+    (@put) => { |_, _| Ok(()) };
+}
+
+pub(super) use rows;
+
 #[derive(Clone, Copy)]
 pub enum OptionKind {
     Text,
@@ -50,6 +72,8 @@ pub enum OptionKind {
 #[derive(Clone, Copy)]
 pub enum Unset {
     Is(&'static str),
+    /// The same, but it matters whether the file has the option. So `put` is not called for the default.
+    Usually(&'static str),
     /// Optional. With an example for the reference.
     Absent(&'static str),
     /// Required. With an example for the reference.

@@ -62,7 +62,7 @@ impl Environment for Cluster {
         HealingSettings {
             protocol: self.config.protocol,
             has_times: self.config.read_repairs_enabled,
-            keys_per_second: self.config.heal_keys_per_second,
+            keys_per_second: self.config.heal_keys_per_second.unwrap_or(25_000),
             compare_percent: self.config.compare_percent,
         }
     }

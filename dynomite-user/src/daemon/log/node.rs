@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dynomite_base::{Address, ConfiguredAddress, lock};
 use dynomite_log::call::{Caller, Outcome};
-use dynomite_log::{NodeId, Remainder, Ring, Status};
+use dynomite_log::{Limits, NodeId, Remainder, Ring, Status};
 use dynomite_mode::NodeOfLog;
 use dynomite_protocol::Key;
 use dynomite_proxy::connection::peers::member;
@@ -54,6 +54,10 @@ fn with_tls(stream: Stream, tls: Option<&dyn Connector>) -> io::Result<Stream> {
 impl Surroundings for ConnectedNode {
     fn changed_ring(&mut self, next: Option<Arc<Topology>>) -> Option<(NodeId, Ring)> {
         self.node.changed_ring(next)
+    }
+
+    fn limits(&self) -> Limits {
+        self.cluster.log_limits()
     }
 
     fn is_willing(&self) -> bool {

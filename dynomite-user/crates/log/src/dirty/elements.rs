@@ -45,7 +45,7 @@ impl DirtyKeys {
     pub fn mark_element(&mut self, key: &[u8], element: &Element, now: Moment, records: &mut Frame) {
         if !self.keys.contains_key(key) {
             self.mark(key, Trouble::Differs, now, records);
-            self.change(key, |dirty| dirty.elements = Some(BTreeMap::new()));
+            self.change(key, |dirty| dirty.elements = (!dirty.is_stale()).then(BTreeMap::new));
         }
         self.change(key, |dirty| match &mut dirty.elements {
             Some(elements) if elements.len() < ELEMENTS_MAX => _ = elements.entry(element.clone()).or_insert(now),

@@ -20,6 +20,7 @@ use crate::entry::Entry;
 use crate::merge::{Ending, History, Merged, Setting};
 use crate::message::Trouble;
 use crate::position::Vector;
+use crate::reduced::{Dropped, Verdict};
 use crate::rules::Rule;
 use crate::view::View;
 
@@ -55,9 +56,7 @@ impl Replica {
                     self.dirty.mark_for_rebuild(&effect.key, cx.now);
                 }
             } else if self.lacks_effects_of(&entry) {
-                let has_flush = || entry.effects().any(|effect| effect.head.kind == Kind::Flush);
-                let needs_keys = !cx.is_alone || !entry.seen.includes(self.store.floor());
-                if needs_keys && has_flush() && !self.knows_keys(flight) {
+                if self.awaits_keys(&entry, flight, cx) {
                     break;
                 }
                 flight.batch.reserve(entry.effects.len(), 0);
@@ -79,15 +78,18 @@ impl Replica {
         }
     }
 
-    fn plan_entry(&mut self, entry: &Arc<Entry>, flight: &mut Flight, cx: &mut Context) {
+    pub(super) fn plan_entry(&mut self, entry: &Arc<Entry>, flight: &mut Flight, cx: &mut Context) {
         let reached = self.reached(&flight.applied);
         let is_concurrent = self.cover(entry, &reached);
-        // Entries that are concurrent with this one were dropped.
-        let is_unmergeable = !entry.seen.includes(self.store.floor());
         let (mut copies, mut elements) = (Vec::new(), Vec::new());
+        let dropped = self.begin_entry(entry, cx);
         self.replay.on_entry(self.streams.is_new(entry));
         for effect in entry.effects() {
             let is_replaced = self.is_replaced_later(entry, &effect, cx);
+            let verdict = self.merge_with_dropped((entry, dropped), effect, flight, cx);
+            let Verdict { effect: Some(effect), dropped, inherited, .. } = verdict else { continue };
+            // Writes that are concurrent with this one have left the memory.
+            let is_unmergeable = dropped != Dropped::Nothing;
             match effect.head.kind {
                 _ if !concerns(entry, &effect, cx) => {}
                 kind if kind != Kind::Message && !is_served(&effect, cx) => cx.counts.effects_failed += 1,
@@ -125,11 +127,14 @@ impl Replica {
                     if is_unmergeable || meets_unlogged {
                         merged.assume_concurrent();
                     }
+                    if let ([(_, ending)], Some(deadline)) = (&mut merged.effects[..], inherited) {
+                        *ending = Some(Ending::Inherited(deadline));
+                    }
                     self.plan_merged(&key, &[merged], flight, cx);
                     if self.is_first_write_in_scan(&key) && !is_complete && cx.holds(&key) {
                         // The effect may have met a value that the rebuild has not replaced yet.
                         self.dirty.mark_for_rebuild(&key, cx.now);
-                    } else if is_unmergeable {
+                    } else if dropped == Dropped::Unknown {
                         flight.steps.push(Step::Raise(key, Trouble::Lacks));
                     }
                 }
@@ -164,15 +169,15 @@ impl Replica {
         }
         cx.watches.touch_database(flush.database);
         flight.push_insertions();
-        if self.store.may_have_dropped_later(entry) {
-            return self.doubt_database(flush.database, flight, cx);
+        if !self.plan_deletions(entry, (flush.database, &flush.command), flight, cx) {
+            return;
         }
-        let commands = flight.push_flush(flush.database, &flush.command, cx);
-        flight.steps.extend((0..commands).map(|_| Step::Deleted));
         flight.steps.push(Step::Flushed(flush.database));
         let is_flushed = |effect: &Effect| effect.database == flush.database && effect.key != FUNCTIONS;
         let mut concurrent = self.effects_between(&entry.seen, reached, is_flushed);
-        concurrent.retain(|(other, effect)| effect.has_key() && concerns(other, effect, cx));
+        concurrent.retain(|(other, effect)| {
+            effect.has_key() && concerns(other, effect, cx) && !self.survives_flush(&effect.key, entry)
+        });
         for (other, effect) in concurrent {
             let key = effect.key.clone();
             if effect.head.kind == Kind::Image {
@@ -336,6 +341,10 @@ impl Replica {
             let supersedes =
                 |other: &Entry| logged.is_none_or(|own| other.stamp() > own.stamp() && Rule::ImageOrder.holds());
             if missing.iter().any(|(other, effect)| effect.head.kind == Kind::Image && supersedes(other)) {
+                continue;
+            }
+            if missing.iter().any(|(other, _)| self.meets_dropped(other, &key)) {
+                flight.steps.extend(logged.map(|_| Step::Raise(key, Trouble::Differs)));
                 continue;
             }
             // The sender has missed an extension for so long that the key may have expired there: by the deadline that the

@@ -215,7 +215,7 @@ impl Audit {
 impl Replica {
     /// Returns true if a lack of keys would be a fault.
     fn is_audited(&self, view: &View) -> bool {
-        let may_lack_keys = self.eviction.evicts() && self.audit.has_evicted;
+        let may_lack_keys = self.eviction.evicts() && self.audit.has_evicted || self.dirty.stale().wants_any();
         let is_complete = self.phase.is_whole() && view.members.is_owner(view.id) && !may_lack_keys;
         self.audit.counts.is_some() && is_complete && view.version >= Version::HISTORIES && Rule::Audit.holds()
     }

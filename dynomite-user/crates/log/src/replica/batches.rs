@@ -45,7 +45,9 @@ impl Replica {
         let mut flight = self.begin_flight(cx);
         match self.phase.stop() {
             Stop::Running => {}
-            Stop::Sealing if self.phase.is_whole() && self.store.next(&self.applied).is_some() => {}
+            Stop::Sealing
+                if self.phase.is_whole()
+                    && (self.store.next(&self.applied).is_some() || self.bridge.due_flush().is_some()) => {}
             Stop::Sealing if self.may_seal(cx) => {
                 self.phase.advance_stop(Stop::Sealed);
                 return self.send_flight(flight, cx);
@@ -58,35 +60,56 @@ impl Replica {
             }
             return;
         }
-        if self.phase.follows_log() {
+        if self.listing.is_none() && self.skip_if_listed(cx) {
+            return;
+        }
+        let entries_made = cx.counts.entries_made;
+        let is_free = self.plan_listed_flush(&mut flight, cx);
+        if is_free && self.phase.follows_log() {
             self.plan_entries(&mut flight, cx);
             self.plan_copies(&mut flight, cx);
-            flight.push_insertions();
-            flight.batch.end_effects();
         }
-        // An image would spread the absence of a key that a wrong clock has expired.
-        let may_write = self.phase.is_whole() && !self.session.is_refused() && !self.listing.is_needed();
-        let may_write = may_write && !cx.defers_to_clock() && !self.audit.is_blocking();
-        self.plan_inquiry(&mut flight, may_write, cx);
-        self.plan_readings(&mut flight, cx);
-        self.plan_search(&mut flight, jobs, cx);
-        let is_due = self.pace.idle_for(cx.now) >= IDLE_PERIOD
+        self.plan_early_deletions(&mut flight, cx);
+        flight.push_insertions();
+        flight.batch.end_effects();
+        let is_due = !is_free
+            || self.pace.idle_for(cx.now) >= IDLE_PERIOD
             || self.phase.is_whole() && self.markers.lacks_warning(&cx.clocks);
-        let is_sent = flight.batch.count() > 0 || is_due;
-        self.plan_policy(&mut flight, is_sent || !jobs.is_empty(), cx);
-        let has_bare_libraries = self.libraries.plan(&mut flight);
-        if may_write && !self.plan_images(&mut flight, cx) && !has_bare_libraries {
-            self.plan_jobs(&mut flight, jobs, cx);
+        if is_free {
+            self.plan_rest(&mut flight, jobs, is_due, cx);
         }
         self.plan_listing(&mut flight, cx);
         if flight.batch.count() == 0 && flight.steps.is_empty() {
             // These entries have nothing that the datastore lacks.
             self.applied = flight.applied.clone();
-            if flight.jobs.is_empty() && !is_due && !self.session.is_refused() {
+            // The reply brings on the next step for a flush that was only logged.
+            if flight.jobs.is_empty() && !is_due && !self.session.is_refused() && cx.counts.entries_made == entries_made
+            {
                 return;
             }
         }
         self.send_flight(flight, cx);
+    }
+
+    /// Adds the reads, and the work that makes an entry. `is_due`: the batch is sent in any case.
+    fn plan_rest(&mut self, flight: &mut Flight, jobs: &mut VecDeque<Job>, is_due: bool, cx: &mut Context) {
+        let is_read_only = flight.write_error.is_some();
+        // An image would spread the absence of a key that a wrong clock has expired.
+        let may_write = self.phase.is_whole() && !self.session.is_refused() && self.listing.is_none();
+        let may_write = may_write && !cx.defers_to_clock() && !self.audit.is_blocking();
+        // The marker of the next entry stands for all earlier ones of its stream.
+        let may_write = may_write && !is_read_only && flight.applied.includes(&self.own_entries());
+        self.plan_inquiry(flight, may_write, cx);
+        self.plan_readings(flight, cx);
+        self.plan_search(flight, jobs, cx);
+        if is_read_only {
+            return self.plan_jobs(flight, jobs, cx);
+        }
+        self.plan_policy(flight, flight.batch.count() > 0 || is_due || !jobs.is_empty(), cx);
+        let has_bare_libraries = self.libraries.plan(flight);
+        if may_write && !self.plan_images(flight, cx) && !has_bare_libraries {
+            self.plan_jobs(flight, jobs, cx);
+        }
     }
 
     fn begin_flight(&mut self, view: &View) -> Flight {
@@ -95,7 +118,6 @@ impl Replica {
             applied: self.applied.clone(),
             sent_at: view.now,
             overdue_at: view.now + SILENCE,
-            listed: self.listing.take(),
             ..Flight::default()
         }
     }
@@ -112,10 +134,7 @@ impl Replica {
             return;
         }
         let mut flight = Flight { write_error: self.session.write_error(cx.now).cloned(), ..self.begin_flight(cx) };
-        self.plan_inquiry(&mut flight, false, cx);
-        self.plan_readings(&mut flight, cx);
-        self.plan_search(&mut flight, jobs, cx);
-        self.plan_jobs(&mut flight, jobs, cx);
+        self.plan_rest(&mut flight, jobs, false, cx);
         if flight.batch.count() > 0 || !flight.jobs.is_empty() {
             self.send_flight(flight, cx);
         }
@@ -148,6 +167,7 @@ impl Replica {
                 self.session.finish().return_jobs(Event::Returned, cx);
                 self.session.refuse_batch(&error, cx.now);
                 self.window.clear();
+                self.listing = None;
                 self.libraries.invalidate();
                 cx.recorder.loaded.clear();
             }
@@ -226,7 +246,9 @@ impl Replica {
         let mut replies = Frames(all);
         self.complete_steps(&flight, &mut replies, cx);
         self.applied.join(&flight.applied);
-        if flight.has_copies {
+        if flight.ends_skipped_flush {
+            self.end_skipped_flush(cx);
+        } else if flight.has_copies {
             self.identity.invalidate_markers();
         }
         self.complete_inquiry(&mut flight, &mut replies, cx);
@@ -314,9 +336,14 @@ impl Replica {
 
     /// Appends an entry that the datastore has, and sends it to the other replicas.
     pub(super) fn append_own(&mut self, entry: Entry, cx: &mut Context) {
+        self.applied.set(entry.origin, entry.number);
+        self.publish(entry, cx);
+    }
+
+    /// The same for an entry that the datastore gets later.
+    pub(super) fn publish(&mut self, entry: Entry, cx: &mut Context) {
         let entry = std::sync::Arc::new(entry);
         cx.record(&Record::Entry(entry.clone()));
-        self.applied.set(entry.origin, entry.number);
         self.store.append(entry.clone(), cx.now);
         for id in cx.others().map(|member| member.id).collect::<smallvec::SmallVec<[NodeId; 8]>>() {
             cx.send_if_heard(id, Message::Entries { entries: vec![entry.clone()], more: None });

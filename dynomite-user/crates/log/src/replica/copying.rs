@@ -1,5 +1,6 @@
 //! Repairs dirty keys. A replica logs an image of a key that differs, and asks another replica for a key that it lacks.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use super::Replica;
 use super::apply::Copy;
 use super::flight::Flight;
 use super::image_rate::image_delay;
-use super::readings::{Dump, push_image, read_dump};
+use super::readings::{Dump, PART_KEYS, push_image, read_dump};
 use super::steps::Step;
 use crate::batch::Frames;
 use crate::context::Context;
@@ -19,13 +20,18 @@ use crate::effect::{Effect, Head, Kind, move_into};
 use crate::message::{Content, Image, Message, Trouble};
 use crate::peers::HEARD_FOR;
 use crate::position::{NodeId, Vector};
+use crate::stale::Staleness;
+use crate::version::Version;
 use crate::view::View;
 
 /// The dirty keys are searched for due images so often.
 const IMAGE_PERIOD: Duration = Duration::from_millis(20);
-/// The number of keys in one batch adapts, so that their values have about this size.
+/// The number of keys in one batch or question adapts, so that their values have about this size.
 const BYTES_WANTED: usize = 2 << 20;
-const KEYS_MAX: usize = 500;
+/// A question to another datacenter must fill a long round trip. Its answer comes in parts.
+pub const FAR_KEYS_MAX: usize = 16_000;
+/// Stale keys are asked for only while the datastore lacks fewer entries, because a copy waits for those that its source has.
+const UNAPPLIED_MAX: u64 = 2000;
 /// The source of a comparison is binding for longer than the comparison waits. After that it keeps its hint, and tries again.
 const SOURCE_TIME: Duration = Duration::from_secs(4);
 /// The dump of a large key may take so long.
@@ -37,8 +43,11 @@ pub struct Copying {
     asked: Option<(u64, NodeId, Moment)>,
     /// The `Want` that has given way to it, because its receiver was unable. Its answer still counts.
     overtaken: Option<u64>,
-    /// Its answer waits until the datastore has the entries that the images contain.
-    answer: Option<(Vec<Image>, Vector, Moment)>,
+    /// The number of its keys, and the number and the size of the values that have come.
+    expected: usize,
+    received: (usize, usize),
+    /// Each answer waits until the datastore has the entries that its images contain.
+    answers: VecDeque<(Vec<Image>, Vector, Moment)>,
     /// The time that is added to `ANSWER_TIMEOUT`, because answers have come too late.
     grace: Duration,
     /// A `Want` has timed out since the last answer and the last withdrawal.
@@ -60,15 +69,28 @@ impl Copying {
     }
 
     pub fn pending(&self) -> impl Iterator<Item = &Vector> {
-        self.answer.iter().map(|(_, taken, _)| taken)
+        self.answers.iter().map(|(_, taken, _)| taken)
     }
 
     fn keys_max(&self) -> usize {
-        self.keys.max(8)
+        self.keys.clamp(8, PART_KEYS)
     }
 
     fn adapt(&mut self, keys: usize, bytes: usize) {
-        self.keys = (BYTES_WANTED * keys / bytes.max(1)).min(2 * self.keys_max()).clamp(1, KEYS_MAX);
+        self.keys = (BYTES_WANTED * keys / bytes.max(1)).min(2 * self.keys.max(8)).clamp(1, FAR_KEYS_MAX);
+    }
+
+    /// The question with this id has got an answer, which may be a part.
+    fn on_answer(&mut self, id: u64, from: NodeId, images: &[Image], now: Moment) {
+        let bytes: usize = images.iter().flat_map(|image| &image.dump).map(Bytes::len).sum();
+        self.received = (self.received.0 + images.len(), self.received.1 + bytes);
+        (self.has_timed_out, self.answered) = (false, Some((from, now)));
+        if images.len() == PART_KEYS && self.received.0 < self.expected && self.overtaken != Some(id) {
+            self.asked = Some((id, from, now));
+        } else {
+            (self.asked, self.overtaken) = (None, None);
+            self.adapt(self.received.0, self.received.1);
+        }
     }
 
     /// The datastore has refused a value. Another replica may have it in another format.
@@ -108,12 +130,25 @@ impl Replica {
 
     /// Asks one replica at a time for the keys that this one lacks.
     pub(super) fn ask_for_keys(&mut self, cx: &mut Context) {
+        let has_skipped = self.applied.includes(self.dirty.stale().needed());
+        if has_skipped
+            && !self.dirty.stale().is_empty()
+            && self.store.logged().beyond(&self.applied) < UNAPPLIED_MAX
+            && !self.streams.is_fetching()
+        {
+            self.dirty.admit_next(self.copying.keys.max(PART_KEYS), cx.now);
+        }
         let copying = &mut self.copying;
         if !self.dirty.wants_any() {
             (copying.grace, copying.turn) = Default::default();
         }
         if !self.dirty.wants_any() || cx.now < copying.asks_at || !self.phase.follows_log() {
             return;
+        }
+        if let Some((.., at)) =
+            copying.asked.as_mut().filter(|(_, to, _)| cx.peers.is_delayed(*to, cx.now) && copying.received.0 > 0)
+        {
+            *at = cx.now;
         }
         let is_pending = |(_, to, at): &(u64, NodeId, Moment)| {
             // A source that dumps a large key reports that it is unable. A rebuild has time, and spares the next source.
@@ -125,11 +160,11 @@ impl Replica {
         if copying.asked.take_if(|asked| !is_pending(asked)).is_some() {
             (copying.turn, copying.has_timed_out) = (copying.turn + 1, true);
         }
-        copying.answer.take_if(|(_, _, at)| cx.now.since(*at) >= ANSWER_TIMEOUT);
+        copying.answers.retain(|(_, _, at)| cx.now.since(*at) < ANSWER_TIMEOUT);
         // Clients may wait for the keys of a whole replica.
         let gives_way = |to: NodeId| self.phase.is_whole() && !cx.peers.follows_log(to, cx.now);
         if copying.asked.is_some_and(|(_, to, _)| !gives_way(to))
-            || copying.answer.is_some()
+            || !copying.answers.is_empty()
             || self.session.flight().is_some_and(|flight| flight.has_copies)
         {
             return;
@@ -138,7 +173,8 @@ impl Replica {
         let (mut sources, leader): (Vec<_>, _) = (cx.sources().collect(), self.election.leader(cx));
         // A new leader's first proposal precedes its next report.
         sources.sort_by_key(|(member, report)| {
-            (member.datacenter != cx.members.datacenter, report.is_leader || leader == Some(member.id))
+            let is_near = cx.is_near(member.id);
+            (is_near && report.history.has_stale_keys, !is_near, report.is_leader || leader == Some(member.id))
         });
         let mut sources: Vec<NodeId> = sources.into_iter().map(|(member, _)| member.id).collect();
         let turn = copying.turn % sources.len().max(1);
@@ -151,13 +187,21 @@ impl Replica {
         sources.retain(|(is_unable, id)| copying.asked.is_none_or(|(_, to, _)| !is_unable && to != *id));
         copying.asks_at = cx.now + IMAGE_PERIOD;
         let rate = (cx.settings.keys_per_second / cx.copiers.max(1)).max(1);
-        let count = copying.keys_max().min(rate as usize);
+        let has_forerunner = cx.has_forerunner();
         for (_, source) in sources {
-            let wanted = self.dirty.iter().filter(|(_, dirty)| dirty.may_ask(source, cx.now));
+            let is_long = !cx.is_near(source) && cx.version >= Version::HISTORIES;
+            let count = if is_long { copying.keys.max(8) } else { copying.keys_max() }.min(rate as usize);
+            // The datacenter gets the keys of a long outage over the distance once.
+            let is_due = |dirty: &DirtyKey| match dirty.is_stale() || !self.phase.is_whole() {
+                true => (has_skipped || !dirty.is_stale()) && (!has_forerunner || dirty.is_awaited()),
+                false => true,
+            };
+            let wanted = self.dirty.iter().filter(|(_, dirty)| dirty.may_ask(source, cx.now) && is_due(dirty));
             let keys: Vec<Bytes> = wanted.map(|(key, _)| key.clone()).take(count).collect();
             if !keys.is_empty() {
                 let id = cx.random.u64(..);
                 copying.overtaken = copying.asked.replace((id, source, cx.now)).map(|(id, ..)| id);
+                (copying.expected, copying.received) = (keys.len(), (0, 0));
                 copying.asks_at = cx.now + Duration::from_secs(1) * keys.len() as u32 / rate;
                 return cx.send(source, Message::Want { id, keys, after: self.applied.clone() });
             }
@@ -172,9 +216,14 @@ impl Replica {
             }
             return;
         }
-        (self.copying.asked, self.copying.overtaken) = (None, None);
-        (self.copying.has_timed_out, self.copying.answered) = (false, Some((from, cx.now)));
-        self.copying.adapt(images.len(), images.iter().flat_map(|image| &image.dump).map(Bytes::len).sum());
+        self.copying.on_answer(id, from, &images, cx.now);
+        if self.phase.is_rebuilding()
+            || self.dirty.stale().len() > images.len() && images.iter().any(|one| one.trouble.is_none())
+        {
+            self.streams.on_fed(from, cx);
+        }
+        let has_skipped = taken.includes(self.dirty.stale().needed());
+        images.retain(|image| has_skipped || self.dirty.stale().get(&image.key).is_none());
         images.retain(|image| {
             let own = self.dirty.trouble(&image.key);
             // A value that has got an extension in time is better than one that has expired before it. So is any value that ends
@@ -193,14 +242,15 @@ impl Replica {
             }
             is_better
         });
-        self.copying.answer = Some((images, taken, cx.now)).filter(|(images, ..)| !images.is_empty());
+        self.copying.answers.extend(Some((images, taken, cx.now)).filter(|(images, ..)| !images.is_empty()));
     }
 
     pub(super) fn plan_copies(&mut self, flight: &mut Flight, cx: &mut Context) {
-        let Some((images, taken, _)) = self.copying.answer.take_if(|(_, taken, _)| flight.applied.includes(taken))
-        else {
-            return;
-        };
+        let is_due = self.copying.answers.front().is_some_and(|(_, taken, _)| flight.applied.includes(taken));
+        let Some((mut images, taken, _)) = is_due.then(|| self.copying.answers.pop_front()).flatten() else { return };
+        if !taken.includes(self.dirty.stale().needed()) {
+            images.retain(|image| self.dirty.stale().get(&image.key).is_none());
+        }
         // Otherwise effects that the images lack were dropped, and the keys are asked for again.
         if !taken.includes(self.store.floor()) {
             return;
@@ -273,6 +323,7 @@ impl Replica {
         let keys = self.dirty.without_better_value(self.streams.is_catching_up(), cx);
         self.report_expired(&keys, cx);
         for key in keys {
+            self.losses.keys_overruled += u64::from(self.dirty.stale().get(&key) > Some(Staleness::Prevails));
             if self.dirty.trouble(&key) == Some(Trouble::Tainted) {
                 cx.calls.on_void_kept(cx.now);
             }

@@ -125,7 +125,8 @@ impl Replica {
         let (missing, suspects) = (self.effects_by_key(&entry.seen, reached, &keys), flight.suspect_keys());
         for (key, images) in keys.iter().zip(of_keys()) {
             let missing = &missing[key];
-            if suspects.contains(key) || !self.takes_element_images(&images[0], missing, cx) {
+            let meets_dropped = missing.iter().any(|(other, _)| self.meets_dropped(other, key));
+            if suspects.contains(key) || meets_dropped || !self.takes_element_images(&images[0], missing, cx) {
                 images.iter().for_each(|image| flight.raise_elements(image));
                 continue;
             }

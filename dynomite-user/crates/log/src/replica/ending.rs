@@ -75,7 +75,8 @@ impl Replica {
         if self.phase.is_whole() {
             // The datastore has the decisions that this replica has proposed, and it is open whether they count.
             let open = self.election.proposed().iter().flat_map(|entry| entry.effects()).filter(Effect::has_key);
-            let dirty = self.dirty.iter().map(|(key, _)| key.clone()).chain(open.map(|effect| effect.key));
+            let stale = self.dirty.stale().keys().map(Bytes::copy_from_slice);
+            let dirty = self.dirty.iter().map(|(key, _)| key.clone()).chain(stale).chain(open.map(|effect| effect.key));
             let unapplied = self.keys_beyond(&self.applied, |entry| !is_made_here(entry));
             missed.push((view.id, unapplied.map(|keys| keys.into_iter().chain(dirty).collect())));
         }
@@ -92,7 +93,11 @@ impl Replica {
     fn keys_beyond(&self, vector: &Vector, selects: impl Fn(&Entry) -> bool) -> Option<BTreeSet<Bytes>> {
         let effects = self.store.beyond(vector).filter(|entry| selects(entry)).flat_map(|entry| entry.effects());
         let effects = effects.filter(|effect| effect.head.kind != Kind::Message);
-        let keys: Option<_> = effects.map(|effect| effect.has_key().then_some(effect.key)).collect();
-        keys.filter(|_| vector.includes(self.store.floor()))
+        let mut keys: BTreeSet<_> =
+            effects.map(|effect| effect.has_key().then_some(effect.key)).collect::<Option<_>>()?;
+        if !vector.includes(self.store.floor()) {
+            keys.extend(self.reduced.keys_beyond(vector)?);
+        }
+        Some(keys)
     }
 }

@@ -15,6 +15,7 @@ use dynomite_protocol::{Command, Database, Flags, Protocol, Request, Routing, St
 use super::Replica;
 use super::eviction::Search;
 use super::flight::Flight;
+use super::flush::{flushed_by, logged_first};
 use super::observe::{Observed, plan_command};
 use super::scripts::{in_own_database, plan_script};
 use crate::batch::Frames;
@@ -148,6 +149,7 @@ impl Replica {
                 cx.events.push(Event::Done(job.task, Err(failure), Vector::default()));
                 continue;
             }
+            let flushed = logged_first(&job.call, cx).filter(|_| flight.write_error.is_none());
             let has_room = !is_full && !is_congested && (job.term.is_none() || flight.batch.bytes() < decides_until);
             let is_ready = (flight.jobs.is_empty() || job.term == flight.term)
                 && flight.batch.count() - first < COMMANDS_MAX
@@ -159,11 +161,19 @@ impl Replica {
                 && (job.term.is_none() || may_decide && !self.waits_for_keys(&job, cx))
                 && (!job.call.has_scripts || flight.scripts.is_none_or(|database| database == job.call.database()))
                 && !may_break_guards(flight, &job.call)
-                && (!job.call.has_flush || cx.is_alone || flight.write_error.is_some() || self.knows_keys(flight));
+                && match flushed {
+                    Some(_) => flight.jobs.is_empty(),
+                    None => {
+                        !job.call.has_flush || cx.is_alone || flight.write_error.is_some() || self.knows_keys(flight)
+                    }
+                };
             if !is_ready {
                 let waits_for_links = !has_room && job.call.has_writes && (may_decide || job.term.is_none());
                 jobs.push_back(Job { failure: if waits_for_links { Failure::SlowLinks } else { job.failure }, ..job });
                 continue;
+            }
+            if let Some(databases) = flushed {
+                return self.log_flush(&job, &databases, flight, cx);
             }
             if job.call.is_repeated {
                 flight.overdue_at = flight.overdue_at.max(job.deadline);
@@ -422,14 +432,9 @@ fn may_break_guards(flight: &Flight, call: &Call) -> bool {
     !call.guards.is_empty() && (flight.scripts.is_some() || written_keys(&flight.written).any(is_watched))
 }
 
-/// FLUSHALL empties only the databases that the node serves.
 fn plan_flush(request: &Request<'_>, selected: Database, flight: &mut Flight, view: &View) -> Planned {
-    let is_mode = |word: &[u8]| [&b"sync"[..], b"async"].iter().any(|mode| word.eq_ignore_ascii_case(mode));
-    if request.args > 2 || !request.arguments().skip(1).all(is_mode) {
-        return Planned::Known(b"-ERR syntax error\r\n");
-    }
-    let is_flushed = |database: &Database| request.command.name == "flushall" || *database == selected;
-    let (databases, mut flush): (Vec<_>, _) = (view.settings.databases.iter().filter(is_flushed).collect(), Vec::new());
+    let Some(databases) = flushed_by(request, selected, view) else { return Planned::Known(b"-ERR syntax error\r\n") };
+    let mut flush = Vec::new();
     encode::command(&[&b"FLUSHDB"[..]].into_iter().chain(request.argument(1)).collect::<Vec<_>>(), &mut flush);
     let commands = databases.iter().map(|database| flight.push_flush(*database, &flush, view)).sum();
     flight.batch.select(selected);

@@ -1,6 +1,7 @@
 //! Records the state of a replica, and begins its files.
 
 use super::Replica;
+use super::archive::BACKLOG_FILES_MAX;
 use crate::context::Context;
 use crate::loss::Loss;
 use crate::position::Vector;
@@ -14,10 +15,19 @@ pub struct Files {
     saved: State,
     /// The bytes that were recorded since the current file began.
     bytes: usize,
+    start_bytes: usize,
+    /// Only the start of a file can hold what has changed.
+    is_outdated: bool,
     /// `Store::bytes_appended` at that time.
     appended: Option<usize>,
     /// The last `Record::Loss`.
     loss: (Loss, u64),
+}
+
+impl Files {
+    pub fn begin_soon(&mut self) {
+        self.is_outdated = true;
+    }
 }
 
 impl Replica {
@@ -52,10 +62,17 @@ impl Replica {
             cx.record(&Record::Loss(self.loss, cx.accepted_micros));
         }
         self.files.bytes += cx.out.records.bytes();
-        // A file begins with the dirty keys, which must stay a small part of it.
-        if self.files.bytes > cx.bytes_max / 16 + 256 * self.dirty.len() {
+        // A file begins with the dirty and the reduced keys, which must not be most of it.
+        let backlog = if self.reduced.is_active() {
+            2 * cx.share_of(cx.settings.limits.disk) as usize / BACKLOG_FILES_MAX
+        } else {
+            0
+        };
+        let length = backlog.max(cx.bytes_max / 16) + self.dirty.saved_bytes() + self.reduced.all_bytes();
+        if self.files.bytes > length || self.files.is_outdated {
             self.begin_file(false, cx);
         }
+        self.ask_for_pieces(cx);
     }
 
     pub(super) fn record_state(&mut self, mut floor: Vector, cx: &mut Context) {
@@ -80,22 +97,30 @@ impl Replica {
         }
         let bytes = self.files.bytes.max(self.files.appended.map_or(0, |before| appended.wrapping_sub(before)));
         let logged = if is_first { &floor } else { self.store.logged() }.clone();
-        let files_kept = self.archive.begin_file(bytes, logged, &floor, cx);
+        self.archive.begin_file([bytes, self.files.start_bytes + self.files.bytes], logged);
+        let (lacked, pinned) =
+            (self.reduced.extent().map_or(&floor, |extent| &extent.files_from), self.pinned_files(cx));
+        let files_kept = self.archive.trim(&floor, (lacked, pinned.as_ref()), cx);
         let loss = (self.loss, cx.accepted_micros);
-        self.files = Files { saved: self.state(floor.clone(), cx), bytes: 0, appended: Some(appended), loss };
+        self.files = Files { saved: self.state(floor.clone(), cx), appended: Some(appended), loss, ..Files::default() };
         let first =
             [Record::Begin, Record::State(Box::new(self.files.saved.clone())), Record::Applied(self.applied.clone())];
         let newer = [
             Record::Parent(self.identity.parent().clone()),
             Record::Files(self.archive.files().to_vec()),
             Record::Loss(loss.0, loss.1),
+            Record::Skip(Box::new(self.bridge.last_skip().clone())),
         ];
-        let newer = newer.into_iter().filter(|record| record.since() <= cx.version);
+        let newer = newer
+            .into_iter()
+            .chain(self.reduced.saved().map(Record::Reduced))
+            .filter(|record| record.since() <= cx.version);
         let entries = is_first.then(|| self.store.beyond(&floor)).into_iter().flatten().cloned().map(Record::Entry);
         let proposed = self.election.proposed().iter().cloned().map(Record::Proposed);
         let records = first.into_iter().chain(newer).chain(self.delivery.records()).chain(entries).chain(proposed);
         let mut start = header(cx.version);
         records.chain(self.dirty.records()).for_each(|record| record.encode(&mut start));
+        self.files.start_bytes = start.len();
         cx.out.segment = Some(Segment { start, logged: self.store.logged().clone(), floor, files_kept });
     }
 

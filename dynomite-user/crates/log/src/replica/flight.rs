@@ -52,6 +52,8 @@ pub struct Flight {
     pub is_overtaken: bool,
     /// The keys that the shard has before the batch, if a flush has asked for them.
     pub listed: Option<Vec<Bytes>>,
+    /// The batch executes a flush that the log has skipped.
+    pub ends_skipped_flush: bool,
     /// The batch deletes the last keys of a replica that retires, and empties its marker.
     pub is_last: bool,
     /// The new marker, and its bytes. `None`: it is only read.

@@ -1,51 +1,71 @@
-//! Empties a database. FLUSHDB would also delete the keys of other shards that share the datastore.
+//! Empties a database. FLUSHDB would also delete the keys of other shards that share the datastore, and keys with later writes
+//! that the log has reduced. In those cases the replica lists its keys in steps, and writes nothing else meanwhile.
 //!
-//! One batch lists the keys as its last step, and the next one deletes those of the shard. Only this replica writes them, so it
-//! adds the keys that the second batch has written so far.
+//! Each step deletes keys, which is harmless because the flush is in the log. So the origin logs a client's flush first, and
+//! then applies it as the other replicas do. A flush within a transaction deletes all listed keys at once.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
-use dynomite_protocol::Database;
+use dynomite_protocol::resp::encode;
+use dynomite_protocol::{Database, Request};
 
 use super::Replica;
-use super::execute::written_keys;
+use super::execute::{Job, written_keys};
 use super::flight::Flight;
 use super::readings::Reading;
 use super::steps::Step;
+use crate::batch::each_request;
+use crate::call::Call;
 use crate::context::Context;
-use crate::effect::FUNCTIONS;
+use crate::effect::forms::write_flush;
+use crate::effect::{FUNCTIONS, Kind, move_into};
+use crate::entry::{Decision, Entry};
 use crate::message::Trouble;
-use crate::scan::{START, Scan};
+use crate::position::Origin;
+use crate::reduced::Dropped;
+use crate::scan::{START, STEP, Scan};
 use crate::view::View;
 
 /// A script, in which a datastore without memory gets the batch, cannot pass many more words to a command.
 const KEYS_MAX: usize = 1000;
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Listing {
-    /// A flush waits for a list of all keys.
-    is_needed: bool,
-    /// The list that the last batch has made. It is true only for the next one.
-    keys: Option<Vec<Bytes>>,
+    /// The entry with the flush. `None`: a call waits for the list.
+    entry: Option<Arc<Entry>>,
+    /// The databases whose keys the steps delete.
+    doomed: Vec<Database>,
+    /// `None`: the list is complete. It is true only for the next batch.
+    cursor: Option<Bytes>,
+    keys: Vec<Bytes>,
 }
 
 impl Listing {
-    pub fn is_needed(&self) -> bool {
-        self.is_needed
-    }
-
-    pub fn set(&mut self, keys: Option<Vec<Bytes>>, view: &View) {
-        self.keys = keys;
-        self.retain(view);
-    }
-
     /// Leaves out the keys of other shards.
     pub fn retain(&mut self, view: &View) {
-        self.keys.iter_mut().for_each(|keys| keys.retain(|key| view.is_in_range(key)));
+        self.keys.retain(|key| view.holds(key));
     }
+}
 
-    pub fn take(&mut self) -> Option<Vec<Bytes>> {
-        self.keys.take()
-    }
+/// Returns the databases that a flush empties. FLUSHALL concerns only those that the node serves. `None`: it has a syntax error.
+pub fn flushed_by(request: &Request<'_>, selected: Database, view: &View) -> Option<Vec<Database>> {
+    let is_mode = |word: &[u8]| [&b"sync"[..], b"async"].iter().any(|mode| word.eq_ignore_ascii_case(mode));
+    let is_flushed = |database: &Database| request.command.name == "flushall" || *database == selected;
+    let is_valid = request.args <= 2 && request.arguments().skip(1).all(is_mode);
+    is_valid.then(|| view.settings.databases.iter().filter(is_flushed).collect())
+}
+
+/// Returns the databases if a call is one flush, which the log gets before the datastore does.
+pub fn logged_first(call: &Call, view: &View) -> Option<Vec<Database>> {
+    let mut all = Vec::new();
+    each_request(
+        if call.has_flush && !view.is_alone && call.guards.is_empty() { &call.frames } else { &[] },
+        |request| {
+            all.push(flushed_by(request, call.database(), view));
+        },
+    );
+    all.pop().filter(|_| all.is_empty())?
 }
 
 impl Flight {
@@ -76,23 +96,92 @@ impl Flight {
             _ => None,
         });
         let written = applied.chain(written_keys(&self.written).flatten().map(Bytes::copy_from_slice));
-        let keys = self.listed.iter().flatten().cloned().chain(written.filter(|key| view.is_in_range(key)));
+        let keys = self.listed.iter().flatten().cloned().chain(written.filter(|key| view.holds(key)));
         keys.filter(|key| Database::of_name(key).0 == database && key != FUNCTIONS).collect()
     }
 }
 
 impl Replica {
-    /// Returns true if this batch knows the keys of the shard. Otherwise a later one does.
+    /// Returns true if this batch knows the keys of the shard, for a call with a flush. Otherwise a later one does.
     pub(super) fn knows_keys(&mut self, flight: &Flight) -> bool {
         // A script may have written keys that it has not declared.
         let is_ready = flight.listed.is_some() && flight.scripts.is_none();
-        self.listing.is_needed |= !is_ready;
+        if !is_ready {
+            self.listing = Some(Listing { entry: None, doomed: Vec::new(), cursor: Some(START), keys: Vec::new() });
+        }
         is_ready
     }
 
-    /// Replaces a flush that could delete later writes, which the log no longer has. The keys stay, and their images
-    /// undo the flush at the replicas that have executed it. No request waits for those images.
-    pub(super) fn doubt_database(&self, database: Database, flight: &mut Flight, cx: &mut Context) {
+    /// Returns true if an entry must wait for a list of the keys.
+    pub(super) fn awaits_keys(&mut self, entry: &Arc<Entry>, flight: &Flight, view: &View) -> bool {
+        let flushes = || entry.effects().filter(|effect| effect.head.kind == Kind::Flush);
+        let needs_keys = !view.is_alone || self.dropped_unseen_by(entry) != Dropped::Nothing;
+        if !needs_keys || flight.listed.is_some() || flushes().next().is_none() {
+            return false;
+        }
+        self.cover(entry, &self.reached(&flight.applied));
+        let counts = |flush: &crate::effect::Effect| self.window.flushed(flush) <= entry.stamp();
+        let databases = flushes().filter(counts).map(|flush| flush.database);
+        let doomed = databases.filter(|one| !self.is_flushed_later(entry, *one) && !self.doubts_flush(entry)).collect();
+        self.listing = Some(Listing { entry: Some(entry.clone()), doomed, cursor: Some(START), keys: Vec::new() });
+        true
+    }
+
+    fn is_flushed_later(&self, entry: &Entry, database: Database) -> bool {
+        self.dropped_unseen_by(entry) == Dropped::Reduced
+            && self.reduced.flush_of(database).is_some_and(|flush| flush.stamp() > entry.stamp())
+    }
+
+    /// Returns true if a flush could delete later writes of which the log knows nothing any more.
+    fn doubts_flush(&self, entry: &Entry) -> bool {
+        self.dropped_unseen_by(entry) == Dropped::Unknown && self.store.may_have_dropped_later(entry)
+    }
+
+    /// Adds the commands for the flush of an entry. Returns false if they do not delete the keys.
+    pub(super) fn plan_deletions(
+        &mut self,
+        entry: &Entry,
+        (database, flush): (Database, &[u8]),
+        flight: &mut Flight,
+        cx: &mut Context,
+    ) -> bool {
+        if self.is_flushed_later(entry, database) {
+            return false;
+        }
+        if self.doubts_flush(entry) {
+            self.doubt_database(database, flight, cx);
+            return false;
+        }
+        if self.dropped_unseen_by(entry) == Dropped::Reduced {
+            self.delete_unless_later(flight.keys_to_flush(database, cx), entry, flight, cx);
+        } else {
+            let commands = flight.push_flush(database, flush, cx);
+            flight.steps.extend((0..commands).map(|_| Step::Deleted));
+        }
+        true
+    }
+
+    /// Deletes those of the keys that no reduced write has written after a flush.
+    fn delete_unless_later(&mut self, keys: Vec<Bytes>, flush: &Entry, flight: &mut Flight, cx: &mut Context) {
+        let (spared, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| self.survives_flush(key, flush));
+        for key in spared {
+            // The later updates cannot be executed again, so the key may have a part that the flush should delete.
+            if self.reduced.get(&key).is_some_and(|written| written.overwritten < flush.stamp()) {
+                self.mark_as_ahead(&key, flush, cx);
+            }
+        }
+        let commands = flight.push_unlinks(&keys);
+        flight.steps.extend((0..commands).map(|_| Step::Deleted));
+    }
+
+    /// Returns true if the flush of this entry leaves a key as it is.
+    pub(super) fn survives_flush(&self, key: &[u8], flush: &Entry) -> bool {
+        self.reduced.get(key).is_some_and(|one| one.last > flush.stamp())
+            && self.dropped_unseen_by(flush) == Dropped::Reduced
+    }
+
+    /// The keys stay, and their images undo the flush at the replicas that have executed it. No request waits for those images.
+    fn doubt_database(&mut self, database: Database, flight: &mut Flight, cx: &mut Context) {
         let keys = flight.keys_to_flush(database, cx);
         if !keys.is_empty() {
             tracing::warn!("a flush is older than writes that the log has dropped, so {} keys stay", keys.len());
@@ -102,12 +191,100 @@ impl Replica {
         flight.steps.extend(keys.into_iter().map(|key| Step::Raise(key, trouble)));
     }
 
-    /// Lists the keys if that is needed, and if the batch writes nothing behind its readings.
+    /// Begins a batch with the flush whose list is complete, or that the log has skipped. Returns false while a list is being made.
+    pub(super) fn plan_listed_flush(&mut self, flight: &mut Flight, cx: &mut Context) -> bool {
+        let listed = self.listing.take_if(|listing| listing.cursor.is_none());
+        let is_due = |entry: &Arc<Entry>| {
+            self.bridge.due_flush() == Some(entry) || flight.applied.get(entry.origin) + 1 == entry.number
+        };
+        let listed = listed.filter(|listing| listing.entry.as_ref().is_none_or(is_due));
+        let entry = listed.and_then(|Listing { entry, keys, .. }| {
+            flight.listed = Some(keys);
+            entry
+        });
+        if self.listing.is_some() || !self.phase.follows_log() {
+            return self.listing.is_none();
+        }
+        if let Some(flush) = self.bridge.due_flush().cloned() {
+            flight.ends_skipped_flush = !self.awaits_keys(&flush, flight, cx);
+            if flight.ends_skipped_flush {
+                self.plan_entry(&flush, flight, cx);
+            }
+            return false;
+        }
+        if let Some(entry) = entry {
+            flight.applies_decisions |= entry.origin == self.election.base().stream;
+            self.plan_entry(&entry, flight, cx);
+            flight.applied.set(entry.origin, entry.number);
+            // The list has only the databases of this flush.
+            flight.listed = None;
+        }
+        true
+    }
+
+    /// Adds the next step of the list, if the batch writes nothing behind its readings.
     pub(super) fn plan_listing(&mut self, flight: &mut Flight, view: &View) {
-        if flight.jobs.is_empty() && flight.imaged.is_empty() && std::mem::take(&mut self.listing.is_needed) {
-            // Many datastores forbid KEYS.
-            let scan = Scan::push(&START, b"1000000000000", view.settings.databases, &mut flight.batch);
+        let Some(Listing { cursor: Some(cursor), .. }) = &self.listing else { return };
+        if flight.jobs.is_empty() && flight.imaged.is_empty() {
+            let scan = Scan::push(cursor, STEP, view.settings.databases, &mut flight.batch);
             flight.readings.push(Reading::Listing(scan));
+        }
+    }
+
+    /// Deletes the listed keys, as soon as they fill a command.
+    pub(super) fn plan_early_deletions(&mut self, flight: &mut Flight, cx: &mut Context) {
+        let Some(Listing { entry: Some(flush), doomed, keys, .. }) = &mut self.listing else { return };
+        if keys.len() >= KEYS_MAX && !doomed.is_empty() {
+            let keys = keys.extract_if(.., |key| doomed.contains(&Database::of_name(key).0)).collect();
+            let flush = flush.clone();
+            self.delete_unless_later(keys, &flush, flight, cx);
+        }
+    }
+
+    /// `None`: the datastore has refused the step.
+    pub(super) fn on_listed_keys(&mut self, step: Option<(Bytes, Vec<Bytes>)>, view: &View) {
+        let (Some(listing), Some((cursor, mut keys))) = (&mut self.listing, step) else { return };
+        let is_flushed = |key: &Bytes| {
+            let database = Database::of_name(key).0;
+            let flushes = |entry: &Arc<Entry>| {
+                entry.effects().any(|one| one.head.kind == Kind::Flush && one.database == database)
+            };
+            listing.doomed.contains(&database) || listing.entry.as_ref().is_none_or(flushes)
+        };
+        keys.retain(|key| view.holds(key) && is_flushed(key));
+        listing.keys.append(&mut keys);
+        listing.cursor = Some(cursor).filter(|cursor| *cursor != START);
+    }
+
+    /// Makes the entry of a job for which `logged_first` has returned these databases. Its reply waits until this replica has
+    /// applied that entry.
+    pub(super) fn log_flush(&mut self, job: &Job, databases: &[Database], flight: &Flight, cx: &mut Context) {
+        let (mut effects, mut reply) = (Vec::new(), Vec::new());
+        for database in databases {
+            let start = effects.len();
+            write_flush(&mut effects);
+            move_into(*database, &mut effects, start);
+        }
+        encode::status("OK", &mut reply);
+        let (mut seen, reply) = (flight.applied.clone(), Bytes::from(reply));
+        let (origin, number) = match job.term {
+            Some(_) => (self.election.base().stream, self.election.position(&self.store).1 + 1),
+            None => {
+                let stream = self.stream.for_next_entry(&cx.view, || Origin::random(&mut cx.random));
+                (stream, self.store.logged().get(stream) + 1)
+            }
+        };
+        seen.set(origin, number - 1);
+        let is_awaited_everywhere = job.call.level == crate::call::Level::Everywhere;
+        let calls = job.tag.map(|tag| (tag, (!is_awaited_everywhere).then(|| reply.clone()))).into_iter().collect();
+        let decision = job.term.map(|term| Decision { term, voters: None, calls, is_awaited_everywhere });
+        let (micros, shard) = (cx.next_stamp(), cx.tokens.id());
+        let entry = Entry { origin, number, micros, shard, seen, decision, effects: effects.into() };
+        cx.counts.entries_made += 1;
+        self.hold_until_applied(job, &entry, reply);
+        match job.term {
+            Some(_) => self.election.propose(entry, &self.store, cx),
+            None => self.publish(entry, cx),
         }
     }
 }

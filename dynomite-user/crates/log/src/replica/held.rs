@@ -2,14 +2,16 @@
 
 use std::collections::HashSet;
 
+use bytes::Bytes;
 use dynomite_base::Moment;
 
 use super::Replica;
+use super::execute::Job;
 use super::flight::Flight;
-use crate::call::Replies;
+use crate::call::{Level, Replies};
 use crate::context::{Context, Event};
 use crate::effect::{Effect, Kind};
-use crate::entry::Term;
+use crate::entry::{Entry, Term};
 use crate::marker::Executed;
 use crate::message::{Image, Message, ReplicaReport};
 use crate::position::{NodeId, Vector};
@@ -18,10 +20,8 @@ use crate::view::View;
 
 #[derive(Clone)]
 pub struct Held {
-    /// The last decision that the datastore had executed.
-    decision: Option<Executed>,
-    /// It is known to be committed. A short log may drop it before the other datacenters have reported it.
-    is_committed: bool,
+    /// The last decision that the datastore had executed. A short log may drop it before the other datacenters have reported it.
+    decision: Option<(Executed, Fate)>,
     /// For a read: a majority must confirm this round, or another leader may have decided something newer.
     round: Option<(Term, u64)>,
     is_awaited_everywhere: bool,
@@ -33,10 +33,12 @@ pub struct Held {
 #[derive(Clone)]
 enum Release {
     Answer(u64, Replies, Vector),
+    /// The same for an entry that the datastore must execute first.
+    Applied(u64, Replies, Vector),
     Message(NodeId, Message),
 }
 
-#[derive(PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Open,
     Committed,
@@ -57,8 +59,7 @@ impl Replica {
         let reached = self.reached(&self.applied);
         for (running, replies) in flight.jobs.iter().zip(answers) {
             self.held.push_back(Held {
-                decision: self.open_decision(),
-                is_committed: false,
+                decision: self.open_decision().zip(Some(Fate::Open)),
                 round,
                 is_awaited_everywhere: running.is_awaited_everywhere(),
                 is_repeated_write: running.is_repeated_write(),
@@ -66,6 +67,21 @@ impl Replica {
                 release: Release::Answer(running.task(), replies, reached.clone()),
             });
         }
+    }
+
+    /// Holds the reply to a job whose entry the datastore has not executed.
+    pub(super) fn hold_until_applied(&mut self, job: &Job, entry: &Entry, frames: Bytes) {
+        let decision =
+            entry.term().map(|term| (Executed { stream: entry.origin, term, number: entry.number }, Fate::Open));
+        let replies = Replies { frames, guards: Vec::new() };
+        self.held.push_back(Held {
+            decision,
+            round: None,
+            is_awaited_everywhere: job.call.level == Level::Everywhere,
+            is_repeated_write: false,
+            deadline: job.deadline,
+            release: Release::Applied(job.task, replies, Vector::of(entry.origin, entry.number)),
+        });
     }
 
     /// Sends a message with values of the datastore, as soon as they contain no open decision.
@@ -84,8 +100,7 @@ impl Replica {
             decision => {
                 let release = Release::Message(to, message);
                 self.held.push_back(Held {
-                    decision,
-                    is_committed: false,
+                    decision: decision.zip(Some(Fate::Open)),
                     round: None,
                     is_awaited_everywhere: false,
                     is_repeated_write: false,
@@ -136,27 +151,36 @@ impl Replica {
     pub(super) fn release_held(&mut self, cx: &mut Context) {
         for _ in 0..self.held.len() {
             let Some(mut held) = self.held.pop_front() else { break };
-            let mut fate = held.decision.filter(|_| !held.is_committed).map_or(Fate::Committed, |one| self.fate(one));
-            held.is_committed = fate == Fate::Committed;
+            held.decision
+                .iter_mut()
+                .filter(|(_, fate)| *fate == Fate::Open)
+                .for_each(|(one, fate)| *fate = self.fate(*one));
+            let mut fate = held.decision.map_or(Fate::Committed, |(_, fate)| fate);
             match held.round {
                 Some((term, _)) if self.election.led_term() != Some(term) => fate = Fate::Void,
                 Some((_, round)) if fate == Fate::Committed && !self.election.has_confirmed(round) => fate = Fate::Open,
                 _ => {}
             }
-            let is_awaited = |decision: Executed| {
+            let is_awaited = |(decision, _): (Executed, Fate)| {
                 held.is_awaited_everywhere && !self.is_everywhere(decision, cx)
                     || held.is_repeated_write && !self.election.has_clean_majority(decision.number, cx)
             };
-            if fate == Fate::Committed && held.decision.is_some_and(is_awaited) {
+            let is_unapplied = matches!(&held.release, Release::Applied(.., entry) if !self.applied.includes(entry));
+            if fate == Fate::Committed && (is_unapplied || held.decision.is_some_and(is_awaited)) {
                 fate = Fate::Open;
             }
             match (fate, held.release) {
-                (Fate::Committed, Release::Answer(task, replies, applied)) => {
+                (
+                    Fate::Committed,
+                    Release::Answer(task, replies, applied) | Release::Applied(task, replies, applied),
+                ) => {
                     invariant!(self.store.logged().includes(&applied), "a reply contains only committed entries");
                     cx.events.push(Event::Done(task, Ok(replies), applied));
                 }
                 (Fate::Committed, Release::Message(to, message)) => cx.send(to, message),
-                (Fate::Void, Release::Answer(task, ..)) => cx.events.push(Event::Voided(task)),
+                (Fate::Void, Release::Answer(task, ..) | Release::Applied(task, ..)) => {
+                    cx.events.push(Event::Voided(task));
+                }
                 (Fate::Open, release) if cx.now < held.deadline => self.held.push_back(Held { release, ..held }),
                 _ => {}
             }

@@ -9,9 +9,39 @@ use crate::loss::Loss;
 use crate::marker::Marker;
 use crate::message::{Content, FileState, ReplicaReport};
 use crate::position::GENERATION;
+use crate::rules::Rule;
 use crate::view::View;
 
+/// The losses since the last report. They may come by the thousand.
+#[derive(Clone, Default)]
+pub struct Found {
+    /// The keys of which no replica has all writes. The value with the later stamp stays.
+    pub keys_overruled: u64,
+    /// The effects that may have replaced a later write, whose key the log has forgotten.
+    pub effects_unmerged: u64,
+    /// The sum of both since the last acceptance.
+    reported: u64,
+}
+
 impl Replica {
+    pub(super) fn report_found(&mut self, cx: &mut Context) {
+        let Found { keys_overruled, effects_unmerged, reported } = std::mem::take(&mut self.losses);
+        let known = self.loss(cx).entries;
+        let causes = [
+            (
+                keys_overruled,
+                "a long outage has left only their keys in the log, and the other side has written these later or lost its data",
+            ),
+            (effects_unmerged, "they may have met later writes, of which the log has forgotten even the keys"),
+        ];
+        self.losses.reported = reported.min(known);
+        for (count, why) in causes.into_iter().filter(|(count, _)| *count > 0 && Rule::Overruled.holds()) {
+            // Each replica of a side finds the same losses, and hears of those of the others.
+            self.losses.reported += count;
+            self.add_loss(count, self.losses.reported.saturating_sub(self.loss(cx).entries), why, cx);
+        }
+    }
+
     /// Returns the loss that no operator has accepted.
     pub fn loss(&self, view: &View) -> Loss {
         self.loss.unless_accepted(view.accepted_micros)
@@ -75,9 +105,14 @@ impl Replica {
     }
 
     pub(super) fn report_loss(&mut self, entries: u64, why: &str, cx: &mut Context) {
+        self.add_loss(entries, entries, why, cx);
+    }
+
+    /// `further`: so many of the entries are in no earlier report.
+    fn add_loss(&mut self, entries: u64, further: u64, why: &str, cx: &mut Context) {
         tracing::error!(
             "the writes of {entries} entries are lost, because {why}; restore a backup, or run `dynomite admin accept-loss`"
         );
-        self.loss.add(entries, cx.wall_micros, cx.accepted_micros);
+        self.loss.add(further, cx.wall_micros, cx.accepted_micros);
     }
 }

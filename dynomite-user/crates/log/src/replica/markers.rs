@@ -105,13 +105,14 @@ impl Replica {
         let unlogged = self.identity.unlogged().filter(|_| self.phase.is_rebuilding());
         unlogged.iter().for_each(|unlogged| applied.join(&unlogged.entries));
         let mut lineage = self.identity.lineage();
-        lineage.copies += u64::from(flight.has_copies);
+        lineage.copies += u64::from(flight.has_copies || flight.ends_skipped_flush);
         let author = Author {
             cluster: cx.settings.cluster,
             node: cx.id,
             stream: self.stream.origin(),
             has_decided_last,
-            has_wrong_keys: self.phase.is_whole() && (self.dirty.has_tainted() || !self.dirty.refused().is_empty()),
+            has_wrong_keys: self.phase.is_whole()
+                && (self.dirty.has_tainted() || !self.dirty.refused().is_empty() || self.dirty.stale().wants_any()),
             is_merging: unlogged.is_some(),
             era: cx.stamps.era(),
             ahead_until: cx.clocks.ahead_until(),

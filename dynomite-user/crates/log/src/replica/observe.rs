@@ -100,7 +100,7 @@ impl Replica {
         }
         let mut probes = SmallVec::new();
         for key in form.probes().then(|| request.keys()).into_iter().flatten() {
-            let probe = integer(replies.take_one()).filter(|_| self.dirty.on_own_write(&database.name(key)));
+            let probe = integer(replies.take_one()).filter(|_| self.dirty.on_own_write(&database.name(key), cx.now));
             probes.push((key, probe.unwrap_or(UNPROBED)));
         }
         let take_numbers = |replies: &mut Frames<'_>, has_fields: bool| match has_fields {

@@ -19,7 +19,23 @@ use crate::view::View;
 
 /// The `Want` and `Scan` messages of other replicas.
 #[derive(Clone, Default)]
-pub struct Questions(VecDeque<(NodeId, Message, Moment)>);
+pub struct Questions(VecDeque<Question>);
+
+#[derive(Clone)]
+struct Question {
+    asker: NodeId,
+    message: Message,
+    since: Moment,
+    /// The size of the values that earlier batches have read for it.
+    given_bytes: usize,
+}
+
+/// One batch reads so many keys of a `Want`.
+pub const PART_KEYS: usize = 500;
+/// The rest of a `Want` gets no answer behind this size, because its sender has expected smaller values.
+const GIVEN_BYTES_MAX: usize = 8 << 20;
+/// A round trip to another datacenter takes long, so a step lists more keys for it.
+const FAR_STEP: &[u8] = b"10000";
 
 /// The commands of a batch that read for another purpose than a call.
 #[derive(Clone)]
@@ -36,10 +52,18 @@ pub enum Reading {
 }
 
 impl Questions {
-    pub fn serve(&mut self, from: NodeId, question: Message, now: Moment) {
-        let is_replaced = |other: &Message| std::mem::discriminant(other) == std::mem::discriminant(&question);
-        self.0.retain(|(asker, other, _)| *asker != from || !is_replaced(other));
-        self.0.push_back((from, question, now));
+    pub fn serve(&mut self, asker: NodeId, message: Message, since: Moment) {
+        let is_replaced = |other: &Message| std::mem::discriminant(other) == std::mem::discriminant(&message);
+        self.0.retain(|other| other.asker != asker || !is_replaced(&other.message));
+        self.0.push_back(Question { asker, message, since, given_bytes: 0 });
+    }
+
+    /// A part of a `Want` is answered with values of this size. Returns true if its rest is dropped.
+    fn on_given(&mut self, to: NodeId, bytes: usize) -> bool {
+        let is_rest = |one: &Question| one.asker == to && one.given_bytes > 0;
+        let Some(at) = self.0.iter().position(is_rest) else { return false };
+        self.0[at].given_bytes += bytes;
+        self.0[at].given_bytes > GIVEN_BYTES_MAX && self.0.remove(at).is_some()
     }
 }
 
@@ -47,10 +71,10 @@ impl Replica {
     /// Returns the position of the first question that the datastore can answer behind these entries.
     fn next_question(&self, applied: &Vector) -> Option<usize> {
         let reached = (!self.questions.0.is_empty() && self.phase.is_whole()).then(|| self.reached(applied))?;
-        self.questions.0.iter().position(|(_, question, _)| match question {
+        self.questions.0.iter().position(|question| match &question.message {
             Message::Want { after, .. } => reached.includes(after) && !self.audit.doubts_absence(),
             // A datastore that has restarted lacks keys of the entries that this replica has reported.
-            _ => reached.includes(self.streams.known()),
+            _ => reached.includes(self.streams.known()) && !self.dirty.stale().wants_any(),
         })
     }
 
@@ -60,22 +84,31 @@ impl Replica {
     }
 
     pub(super) fn plan_readings(&mut self, flight: &mut Flight, cx: &mut Context) {
-        self.questions.0.retain(|(.., at)| cx.now.since(*at) < ANSWER_TIMEOUT);
-        while let Some(at) = self.next_question(&flight.applied) {
-            match self.questions.0.remove(at) {
-                Some((to, Message::Want { id, keys, .. }, _)) => {
+        self.questions.0.retain(|question| cx.now.since(question.since) < ANSWER_TIMEOUT);
+        let mut rests = Vec::new();
+        while let Some(Question { asker: to, message, given_bytes, .. }) =
+            self.next_question(&flight.applied).and_then(|at| self.questions.0.remove(at))
+        {
+            match message {
+                Message::Want { id, mut keys, after } => {
+                    if keys.len() > PART_KEYS {
+                        let message = Message::Want { id, keys: keys.split_off(PART_KEYS), after };
+                        rests.push(Question { asker: to, message, since: cx.now, given_bytes: given_bytes + 1 });
+                    }
                     self.eviction.without_touching(flight, |flight| {
                         keys.iter().for_each(|key| push_image(key, &mut flight.batch, cx));
                         flight.readings.push(Reading::Images { to, id, keys });
                     });
                 }
-                Some((to, Message::Scan { id, cursor }, _)) => {
-                    let scan = Scan::push(&cursor, STEP, cx.settings.databases, &mut flight.batch);
+                Message::Scan { id, cursor } => {
+                    let step = if cx.is_near(to) { STEP } else { FAR_STEP };
+                    let scan = Scan::push(&cursor, step, cx.settings.databases, &mut flight.batch);
                     flight.readings.push(Reading::Keys { to, id, scan });
                 }
                 _ => {}
             }
         }
+        self.questions.0.extend(rests);
         if let Some(cursor) = self.own_cursor().filter(|_| cx.may_scan) {
             flight.readings.push(Reading::OwnKeys(Scan::push(cursor, STEP, cx.settings.databases, &mut flight.batch)));
         }
@@ -104,10 +137,15 @@ impl Replica {
                 let images: Vec<Image> = keys.into_iter().map(image).collect();
                 if self.audit.doubts_absence() {
                     let (keys, after) = (images.into_iter().map(|image| image.key).collect(), Vector::default());
-                    self.questions.0.push_front((to, Message::Want { id, keys, after }, cx.now));
+                    let message = Message::Want { id, keys, after };
+                    self.questions.0.push_front(Question { asker: to, message, since: cx.now, given_bytes: 0 });
                 } else if self.phase.is_whole() && !flight.is_overtaken {
-                    let taken = self.reached(&flight.applied);
-                    self.send_when_committed(to, Message::Images { id, images, taken }, cx.now + ANSWER_TIMEOUT, cx);
+                    let bytes = images.iter().flat_map(|image| &image.dump).map(Bytes::len).sum();
+                    let end = self.questions.on_given(to, bytes).then(Vec::new);
+                    for images in [images].into_iter().chain(end) {
+                        let answer = Message::Images { id, images, taken: self.reached(&flight.applied) };
+                        self.send_when_committed(to, answer, cx.now + ANSWER_TIMEOUT, cx);
+                    }
                 }
             }
             Reading::Keys { to, id, scan } => {
@@ -130,7 +168,7 @@ impl Replica {
                     self.on_doomed_keys(keys, cursor, cx);
                 }
             }
-            Reading::Listing(scan) => self.listing.set(scan.read(replies).map(|(_, keys)| keys), cx),
+            Reading::Listing(scan) => self.on_listed_keys(scan.read(replies), cx),
             Reading::Touched(keys) => self.on_touched(keys, replies, cx),
             Reading::Policy => self.eviction.read_policy(replies.take_one()),
             Reading::Libraries => self.libraries.on_list(replies.take_one(), &cx.recorder),

@@ -1,17 +1,19 @@
 //! Rebuilds a datastore that the log cannot bring up to date. The replica follows the log, and copies each key that another replica
 //! has, then each key that it had itself. No write waits for that, and no key is deleted before another replica has said so.
 //!
-//! A long log is fetched but not executed, because the copies contain its writes. The two scans copy most keys twice if the
-//! datastore was not empty. `source` decides whether a rebuild may begin.
+//! A long log is fetched but not executed, because the copies contain its writes. The second scan leaves out the keys
+//! that the first one has listed. `source` decides whether a rebuild may begin.
 
 use bytes::Bytes;
 
 use super::Replica;
+use super::copying::FAR_KEYS_MAX;
 use crate::context::Context;
 use crate::dirty::ANSWER_TIMEOUT;
 use crate::effect::FUNCTIONS;
 use crate::entry::Entry;
 use crate::identity::Unlogged;
+use crate::key_table::KeyTable;
 use crate::marker::Marker;
 use crate::message::{Content, FileState, Message, Trouble};
 use crate::phase::{Rebuild, RebuildStep, Stage, Survey};
@@ -20,7 +22,7 @@ use crate::rules::invariant;
 use crate::scan::START;
 use crate::view::View;
 
-/// The next keys are listed when fewer than these wait for their copies.
+/// The next keys are listed when fewer than these wait for their copies, or fewer than two questions to another datacenter have.
 const WAITING_MAX: usize = 2000;
 /// A log counts as long above this fraction of its limit. A short one is executed, so that subscribers get its messages.
 const LONG_LOG_DIVISOR: usize = 16;
@@ -103,6 +105,7 @@ impl Replica {
         }
         self.applied.join(&skipped);
         cx.counts.rebuilds += 1;
+        self.forget_stale_keys();
         match &unlogged {
             Some(_) => tracing::info!("the datastore has writes that no log has, so the rebuild keeps their keys"),
             None => self.phase.release_keys(),
@@ -111,7 +114,11 @@ impl Replica {
         self.dirty.mark_for_rebuild(FUNCTIONS, cx.now);
         let step =
             RebuildStep::TheirKeys { source, after: self.applied.clone(), cursor: START, session: None, asked: None };
-        self.phase.enter(Stage::Rebuilding(Rebuild { step, written: Default::default() }));
+        self.phase.enter(Stage::Rebuilding(Rebuild {
+            step,
+            covered: KeyTable::default(),
+            written: KeyTable::default(),
+        }));
     }
 
     /// Returns the entries of this log that the datastore had before the rebuild, perhaps from a log that is lost.
@@ -138,7 +145,8 @@ impl Replica {
             RebuildStep::TheirKeys { source, after, cursor, asked, .. } => {
                 let is_due = cx.peers.last_report(*source).is_some_and(|report| report.applied.includes(after))
                     && asked.is_none_or(|(_, at)| cx.now.since(at) >= ANSWER_TIMEOUT);
-                if is_due && cx.may_scan && self.dirty.count(Trouble::Tainted) < WAITING_MAX {
+                let waiting_max = if cx.is_near(*source) { WAITING_MAX } else { 2 * FAR_KEYS_MAX };
+                if is_due && cx.may_scan && self.dirty.count(Trouble::Tainted) < waiting_max {
                     let id = cx.random.u64(..);
                     *asked = Some((id, cx.now));
                     cx.send(*source, Message::Scan { id, cursor: cursor.clone() });
@@ -184,8 +192,9 @@ impl Replica {
     /// Returns true for the first write of a key during the scans. A copy for each write would never end under load.
     #[inline]
     pub(super) fn is_first_write_in_scan(&mut self, key: &[u8]) -> bool {
-        self.phase.is_scanning()
-            && self.phase.rebuild_mut().is_some_and(|one| !one.written.contains(key) && one.written.insert(key.into()))
+        let is_scanning = self.phase.is_scanning();
+        let rebuild = self.phase.rebuild_mut().filter(|one| is_scanning && one.written.get(key).is_none());
+        rebuild.map(|rebuild| rebuild.written.insert(key, &[])).is_some()
     }
 
     /// Returns true once the source's keys are listed.
@@ -226,9 +235,13 @@ impl Replica {
     }
 
     fn on_listed(&mut self, keys: &[Bytes], view: &View) {
-        let Some(Rebuild { written, .. }) = self.phase.rebuild_mut() else { return };
-        for key in keys.iter().filter(|key| !written.contains(&key[..]) && view.holds(key)) {
-            self.dirty.mark_for_rebuild(key, view.now);
+        let has_keys = self.phase.survey().keys > 0;
+        let Some(Rebuild { written, covered, .. }) = self.phase.rebuild_mut() else { return };
+        for key in keys.iter().filter(|key| written.get(key).is_none() && view.holds(key)) {
+            if covered.get(key).is_none() {
+                self.dirty.mark_for_rebuild(key, view.now);
+                has_keys.then(|| covered.insert(key, &[]));
+            }
         }
     }
 }

@@ -22,6 +22,7 @@ use dynomite_ring::TokenSet;
 
 use super::Replica;
 use super::archive::Archive;
+use super::bridge::Bridge;
 use super::delivery::Delivery;
 use super::execute::written_keys;
 use crate::batch::Frames;
@@ -68,8 +69,12 @@ impl Replica {
             rivals: Default::default(),
             stream: OwnStream::default(),
             phase: Phase::new(is_whole),
-            dirty: DirtyKeys::recover(dirty.into_iter().filter(|(key, _)| is_own(key)), cx.now),
+            dirty: DirtyKeys::recover(dirty.into_iter().filter(|(key, _)| is_own(key)), recovered.stale, cx.now),
             store: Default::default(),
+            reduced: recovered.reduced,
+            reduction: Default::default(),
+            backlog: Default::default(),
+            bridge: Bridge::recover(recovered.skip),
             election: Election::new(origin, voted, base),
             streams: Default::default(),
             delivery: Delivery::recover(delivered),
@@ -78,6 +83,7 @@ impl Replica {
             archive: Archive::recover(recovered.files),
             replay: Default::default(),
             loss: recovered.loss,
+            losses: Default::default(),
             applied,
             speculation: Default::default(),
             held: Default::default(),
@@ -185,14 +191,15 @@ impl Replica {
         self.archive.on_greeting(info, config, self.store.floor());
         self.session.on_greeted(cx.random.u64(1..));
         self.libraries.invalidate();
-        self.listing.take();
+        self.listing = None;
         self.replay = Default::default();
         self.window.clear();
         cx.recorder.loaded.clear();
         cx.watches.touch_all();
         cx.waiters.touch_all();
         self.streams.add_known(&self.applied);
-        let marker = self.markers.last().cloned();
+        let mut marker = self.markers.last().cloned();
+        marker.iter_mut().filter(|one| self.identity.has_written(one)).for_each(|one| self.bridge.correct(one));
         if let Some(author) = marker.as_ref().and_then(|marker| marker.author) {
             cx.stamps.see_era(author.era);
             cx.view.clocks.see_ahead_until(author.ahead_until);

@@ -87,9 +87,9 @@ impl Replica {
     fn has_successors(&self, view: &View) -> bool {
         let owners = || view.others().filter(|member| member.is_owner);
         let is_complete = |member: &Member| {
-            view.peers
-                .report(member.id, view.now)
-                .is_some_and(|report| report.is_owner && report.content == Content::Whole)
+            view.peers.report(member.id, view.now).is_some_and(|report| {
+                report.is_owner && report.content == Content::Whole && !report.history.has_stale_keys
+            })
         };
         let is_excused = |member: &Member| !member.is_in_own_rack && !view.peers.is_reachable(member.id, view.now);
         owners().any(is_complete)

@@ -100,7 +100,10 @@ impl Replica {
 
     /// Returns true while timers may have something to do between two reports.
     pub fn is_unsettled(&self, view: &View) -> bool {
-        self.election.leader(view).is_none() || !self.dirty.is_empty() || self.fitness(view) != Fitness::Fit
+        self.election.leader(view).is_none()
+            || !self.dirty.is_empty()
+            || self.is_reducing()
+            || self.fitness(view) != Fitness::Fit
     }
 
     pub fn report(&self, view: &View) -> ReplicaReport {
@@ -125,6 +128,10 @@ impl Replica {
                 keys: self.audit.counts(),
                 loss: self.loss(view),
                 files: self.archive.state(),
+                offer: self.offer(),
+                is_listing: self.bridge.is_listing(),
+                has_stale_keys: !self.dirty.stale().is_empty(),
+                is_fed_from_afar: self.streams.is_fed_from_afar(view.now),
             },
         }
     }
@@ -182,7 +189,7 @@ impl Replica {
 
     /// Returns true if the shard would lose nothing with this replica.
     pub fn is_drained(&self, view: &View) -> bool {
-        let has_own = |report: &ReplicaReport| report.logged.includes(&self.own_entries());
+        let has_own = |one: &ReplicaReport| one.logged.includes(&self.own_entries()) && !one.history.has_stale_keys;
         self.phase.is_deleting()
             || self.may_stop(view) && self.held.is_empty() && view.sources().any(|(_, report)| has_own(report))
     }

@@ -337,6 +337,8 @@ impl Replica {
 
     fn found(&mut self, unheard: Vec<NodeId>, cx: &mut Context) {
         self.identity.found(cx.reachable().map(|(_, report)| report.origin).collect(), unheard);
+        self.losses.keys_overruled += self.dirty.stale().len() as u64;
+        self.forget_stale_keys();
         self.dirty.clear_unless(|_| false, &mut cx.out.records);
         self.become_whole(cx);
     }

@@ -12,6 +12,8 @@ use crate::context::Context;
 use crate::entry::Entry;
 use crate::message::{Content, Message, ReplicaReport};
 use crate::position::{NodeId, Origin, Vector};
+use crate::record::Record;
+use crate::reduced::Saved;
 use crate::version::Version;
 use crate::view::View;
 
@@ -31,8 +33,17 @@ pub struct Streams {
     early: BTreeMap<(Origin, u64), Arc<Entry>>,
     early_bytes: usize,
     fetch: Option<(NodeId, Moment)>,
+    /// The replica that has further entries, and the entries that the log had before its last answer.
+    next_fetch: Option<NodeId>,
+    fetched_behind: Vector,
+    /// The datastore answers, so the fetches wait for it.
+    is_paced: bool,
+    /// When a replica of another datacenter has last sent a part of what this one lacks.
+    fed_from_afar: Option<Moment>,
     /// The replicas that have had entries for a whole period of reports which this one lacks.
     ahead: Vec<NodeId>,
+    /// The reports are compared with the log when the decisions that have come before them are accepted.
+    is_review_due: bool,
     gap_since: Option<Moment>,
     /// Since when the replica catches up, and with which entries.
     catch_up: Option<(Moment, Option<Vector>)>,
@@ -62,7 +73,23 @@ impl Streams {
     }
 
     pub fn is_fetching(&self) -> bool {
-        self.fetch.is_some()
+        self.fetch.is_some() || self.next_fetch.is_some()
+    }
+
+    pub fn review_soon(&mut self) {
+        self.is_review_due = true;
+    }
+
+    pub fn paces_fetches(&self) -> bool {
+        self.is_fetching() && self.is_paced
+    }
+
+    pub fn on_fed(&mut self, from: NodeId, view: &View) {
+        self.fed_from_afar = (!view.is_near(from)).then_some(view.now).or(self.fed_from_afar);
+    }
+
+    pub fn is_fed_from_afar(&self, now: Moment) -> bool {
+        self.fed_from_afar.is_some_and(|at| now.since(at) < FETCH_TIMEOUT)
     }
 
     pub fn forget_fetch(&mut self, from: NodeId) {
@@ -94,7 +121,23 @@ impl Replica {
             (self.streams.early, self.streams.early_bytes) = Default::default();
         }
         if more.is_some() && self.streams.fetch.take_if(|(source, _)| *source == from).is_some() && more == Some(true) {
-            self.fetch(from, cx);
+            self.streams.on_fed(from, cx);
+            self.streams.next_fetch = Some(from);
+        }
+    }
+
+    /// Fetches further entries. A long backlog does not fit the memory, so the datastore must have all but the last answer.
+    pub(super) fn continue_fetch(&mut self, cx: &mut Context) {
+        if std::mem::take(&mut self.streams.is_review_due) {
+            self.fetch_missing(cx);
+        }
+        let Some(source) = self.streams.next_fetch else { return };
+        self.streams.is_paced = self.phase.is_whole() && self.session.obstacle(cx.now).is_none();
+        let is_crowded = self.bytes() > cx.bytes_max / 2 && !self.applied.includes(&self.streams.fetched_behind);
+        if !cx.is_near(source) && cx.has_forerunner() {
+            self.streams.next_fetch = None;
+        } else if !(is_crowded && self.streams.is_paced) {
+            self.fetch(source, cx);
         }
     }
 
@@ -152,6 +195,9 @@ impl Replica {
     }
 
     pub(super) fn on_fetch(&mut self, from: NodeId, logged: &Vector, cx: &mut Context) {
+        if self.fetch_from_files(from, logged) {
+            return;
+        }
         let (mut entries, mut bytes) = (Vec::new(), 0);
         let mut missing = self.store.beyond(logged).filter(|_| logged.includes(self.store.floor())).peekable();
         while let Some(entry) = missing.next_if(|_| bytes < FETCH_BYTES) {
@@ -161,8 +207,9 @@ impl Replica {
         cx.send(from, Message::Entries { entries, more: Some(missing.peek().is_some()) });
     }
 
-    fn fetch(&mut self, from: NodeId, cx: &mut Context) {
-        self.streams.fetch = Some((from, cx.now));
+    pub(super) fn fetch(&mut self, from: NodeId, cx: &mut Context) {
+        (self.streams.fetch, self.streams.next_fetch) = (Some((from, cx.now)), None);
+        self.streams.fetched_behind.clone_from(self.store.logged());
         cx.send(from, Message::Fetch { logged: self.store.logged().clone() });
     }
 
@@ -184,7 +231,7 @@ impl Replica {
         if self.stream.is_inherited() {
             self.check_own_stream(&report.logged.clone(), cx);
         }
-        self.fetch_missing(cx);
+        self.streams.is_review_due = true;
     }
 
     pub(super) fn fetch_missing(&mut self, cx: &mut Context) {
@@ -196,29 +243,29 @@ impl Replica {
             cx.now.since(*at) < FETCH_TIMEOUT && cx.peers.is_reachable(*source, cx.now)
         };
         self.streams.fetch.take_if(|fetch| !is_pending(fetch));
-        if self.streams.fetch.is_some() {
+        self.follow_list(cx);
+        if self.streams.is_fetching() {
             return;
         }
         let (logged, ahead) = (self.store.logged(), std::mem::take(&mut self.streams.ahead));
-        let can_supply = |report: &ReplicaReport| logged.includes(&report.floor) && !logged.includes(&report.logged);
         // A report keeps its place in a backlog. So an entry is lost only if the report of each slow sender has it, too.
         let has_lost_entries = |report: &ReplicaReport| {
             let mut due = report.logged.clone();
             cx.peers.behind_backlog(cx.now).for_each(|slow| due.meet(&slow.logged));
             !logged.includes(&due)
         };
+        let is_asked = |id| ahead.contains(&id) && (cx.is_near(id) || !cx.has_forerunner());
         let source = cx
             .reachable()
-            .find(|(member, report)| ahead.contains(&member.id) && can_supply(report) && has_lost_entries(report));
+            .find(|(member, report)| is_asked(member.id) && self.can_fetch_from(report) && has_lost_entries(report));
         let source = source.map(|(member, _)| member.id);
         // A report may be older than this log's floor. The next one then shows whether its sender is a rival.
         let is_ahead =
             |report: &ReplicaReport| !logged.includes(&report.floor) && report.logged.includes(self.store.floor());
         let gap = cx.reachable().find(|(_, report)| is_ahead(report)).map(|(_, report)| report.floor.clone());
-        let has_supply = cx
-            .reachable()
-            .any(|(_, report)| gap.as_ref().is_some_and(|gap| report.logged.includes(gap)) && can_supply(report));
-        match gap.filter(|_| !has_supply) {
+        let is_bridged =
+            |floor: &Vector| cx.reachable().any(|(_, one)| self.may_bridge_to(one) && one.logged.includes(floor));
+        match gap.filter(|floor| !self.is_supplied(floor, true, cx) && !is_bridged(floor)) {
             Some(floor) => {
                 if cx.now.since(*self.streams.gap_since.get_or_insert(cx.now)) >= GAP_TIMEOUT || !self.phase.is_whole()
                 {
@@ -239,8 +286,30 @@ impl Replica {
         source.into_iter().for_each(|source| self.fetch(source, cx));
     }
 
-    /// Lets the log go on behind entries that it never had.
+    fn can_fetch_from(&self, report: &ReplicaReport) -> bool {
+        let in_files = report.history.offer.as_ref().and_then(|offer| offer.entries.as_ref());
+        let (logged, mut firsts) = (self.store.logged(), in_files.filter(|_| self.phase.is_whole()).into_iter());
+        (logged.includes(&report.floor) || firsts.any(|first| logged.includes(first)))
+            && !logged.includes(&report.logged)
+    }
+
+    /// Returns true if a reachable replica can send the entries up to here. `may_be_far`: it may be of another datacenter.
+    pub(super) fn is_supplied(&self, entries: &Vector, may_be_far: bool, view: &View) -> bool {
+        view.reachable().any(|(member, report)| {
+            (may_be_far || view.is_near(member.id)) && report.logged.includes(entries) && self.can_fetch_from(report)
+        })
+    }
+
+    /// Lets the log go on behind entries that it never had, and of which it knows nothing.
     pub(super) fn skip_to(&mut self, floor: &Vector, cx: &mut Context) {
+        self.pass_entries(floor, cx);
+        if std::mem::take(&mut self.reduced).is_active() {
+            cx.record(&Record::Reduced(Saved::Nothing));
+        }
+        self.record_state(self.store.floor().clone(), cx);
+    }
+
+    pub(super) fn pass_entries(&mut self, floor: &Vector, cx: &mut Context) {
         let number = floor.get(self.election.base().stream);
         let forgets = number > self.election.committed(&self.store) && self.election.skip_to(number, &self.store, cx);
         if forgets || floor.get(self.stream.origin()) > self.store.logged().get(self.stream.origin()) {
@@ -249,7 +318,6 @@ impl Replica {
         self.store.skip_to(floor);
         self.window.clear();
         self.streams.gap_since = None;
-        self.record_state(self.store.floor().clone(), cx);
     }
 
     /// A replica that has returned is read when it has what the others of its datacenter had at its return.
@@ -264,8 +332,9 @@ impl Replica {
         near().flatten().for_each(|report| available.join(&report.logged));
         // A process may have started with a wrong clock.
         let knows_clock = |id| id == view.id || view.clocks.has_sample(id) || view.version < Version::HISTORIES;
-        let has_heard_all = near().all(|report| report.is_some()) && view.members.group().all(knows_clock);
-        if target.is_some() || has_heard_all || view.now.since(*since) >= REPORTS_TIMEOUT {
+        let knows_clocks = view.members.group().all(|id| knows_clock(id) || view.peers.report(id, view.now).is_none());
+        let has_waited = near().all(|report| report.is_some()) || view.now.since(*since) >= REPORTS_TIMEOUT;
+        if target.is_some() || knows_clocks && has_waited {
             let target = target.get_or_insert_with(|| available.clone());
             target.meet(&available);
             if self.applied.includes(target) {

@@ -1,7 +1,7 @@
-//! Drops entries: those that every replica has applied, and at the size limit those that a majority has applied.
+//! Drops entries: those that every replica has applied, and those that `reduction` has no other way to get rid of.
 //!
-//! A minority drops nothing, and takes no more writes when its log is full. So an entry that was dropped is always part of the
-//! data from which the other replicas are rebuilt.
+//! The latter are entries that this datastore has not applied in time, and all entries while the cluster uses the oldest version.
+//! They are dropped only if a majority has applied them, so they are part of the data from which other replicas are rebuilt.
 
 use std::time::Duration;
 
@@ -28,10 +28,6 @@ pub struct Checkpoint {
 }
 
 impl Replica {
-    pub fn is_full(&self, view: &View) -> bool {
-        self.store.bytes() > view.bytes_max
-    }
-
     pub(super) fn truncate(&mut self, cx: &mut Context) {
         if !cx.members.is_replica(cx.id) {
             return;
@@ -47,12 +43,12 @@ impl Replica {
             anywhere.join(&applied);
         }
         self.copying.pending().for_each(|taken| everywhere.meet(taken));
-        if !self.store.floor().includes(&everywhere)
+        if (!self.store.floor().includes(&everywhere) || self.reduced.is_active())
             && self.checkpoints.back().is_none_or(|last| last.everywhere != everywhere)
         {
             self.checkpoints.push_back(Checkpoint { at: cx.now, everywhere: everywhere.clone(), anywhere });
         }
-        let retention = if self.store.bytes() > cx.bytes_max / 2 { Duration::ZERO } else { cx.settings.retention };
+        let retention = if self.bytes() > cx.bytes_max / 2 { Duration::ZERO } else { cx.settings.retention };
         let is_due = |one: &Checkpoint| cx.now.since(one.at) >= retention && self.applied.includes(&one.anywhere);
         if let Some(at) = self.checkpoints.iter().rposition(is_due)
             && let Some(mut checkpoint) = self.checkpoints.drain(..=at).next_back()
@@ -63,9 +59,10 @@ impl Replica {
                 "a stable entry is dropped only after the marker has it"
             );
             self.store.drop_to(&checkpoint.everywhere);
+            self.reduced.on_stable(&checkpoint.everywhere, self.store.floor());
         }
         let oldest = self.store.waiting_since(self.store.floor());
-        if !self.is_full(cx) {
+        if !self.overflows(cx) {
             return;
         }
         if oldest.is_some_and(|since| cx.now.since(since) >= OVERFLOW_AFTER) {
@@ -75,9 +72,14 @@ impl Replica {
         }
     }
 
+    /// A replica that fetches entries limits them itself.
+    fn overflows(&self, view: &View) -> bool {
+        self.bytes() > view.bytes_max && !(self.reduced.is_active() && self.streams.paces_fetches())
+    }
+
     /// Other replicas may go on to take writes, so at the limit this one drops the same entries.
     fn follow_floors(&mut self, cx: &mut Context) {
-        if self.is_full(cx) {
+        if self.overflows(cx) {
             let mut dropped = Vector::default();
             cx.reachable().for_each(|(_, report)| dropped.join(&report.floor));
             self.overflow(&dropped, cx);
@@ -107,7 +109,13 @@ impl Replica {
         // A replica that lacks dropped entries will be rebuilt, so its data replace no entry.
         let applied_at = |id| match cx.peers.last_report(id) {
             _ if id == cx.id && self.phase.is_whole() => &self.applied,
-            Some(one) if one.content == Content::Whole && one.logged.includes(self.store.floor()) => &one.applied,
+            Some(one)
+                if one.content == Content::Whole
+                    && one.logged.includes(self.store.floor())
+                    && !one.history.has_stale_keys =>
+            {
+                &one.applied
+            }
             _ => &nothing,
         };
         let vectors: Vec<&Vector> = cx.members.replicas().map(|member| applied_at(member.id)).collect();
@@ -124,11 +132,10 @@ impl Replica {
                 bytes -= entry.bytes();
             }
         }
-        cx.counts.entries_overflowed += floor.beyond(self.store.floor());
         if !self.applied.includes(&floor) {
             self.lose_wholeness("its datastore has missed more than the log holds", cx);
             self.start_rebuild_over();
         }
-        self.store.drop_to(&floor);
+        self.reduce_to(&floor, cx);
     }
 }

@@ -159,9 +159,9 @@ impl Writer {
         self.share();
         for (id, shard) in &mut self.shards {
             let marker = marker_of(shard).map(|(_, marker)| *marker);
-            if shard.replica.as_mut().is_some_and(|replica| replica.is_down() && replica.asks_for_older_files(marker)) {
-                self.out.older_files.push(*id);
-            }
+            let waiting = shard.replica.as_mut().filter(|replica| replica.is_down());
+            let count = waiting.and_then(|replica| replica.asks_for_older_files(marker, &shard.cx));
+            self.out.older_files.extend(count.map(|count| (*id, count)));
         }
         // The markers are asked for again, and the files come before that answer.
         if !self.out.older_files.is_empty() {

@@ -190,7 +190,7 @@ impl Writer {
     pub(super) fn share(&mut self) {
         self.partition.shares_at = self.cx.now + REPORT_PERIOD;
         let (count, ring) = (self.replicas().count(), &self.cx.ring);
-        let bytes: usize = self.replicas().map(|(replica, _)| replica.store().bytes()).sum();
+        let bytes: usize = self.replicas().map(|(replica, _)| replica.bytes()).sum();
         // The first node of a new rack owns all tokens until the others appear, but it keeps those before its own ones.
         let order = |tokens: &TokenSet| (!ring.ends.iter().any(|end| tokens.contains(*end)), tokens.id());
         let first =
@@ -200,7 +200,7 @@ impl Writer {
         for Shard { replica, cx, .. } in self.shards.values_mut() {
             let Some(replica) = replica else { continue };
             cx.view.is_alone = count == 1 && is_settled && cx.tokens.includes(&ring.own);
-            cx.view.bytes_max = (limit / count).max(limit.saturating_sub(bytes - replica.store().bytes()));
+            cx.view.bytes_max = (limit / count).max(limit.saturating_sub(bytes - replica.bytes()));
             cx.view.copiers = copiers;
             cx.view.may_scan = count == 1 || first == Some(order(&cx.tokens));
         }

@@ -1,0 +1,134 @@
+//! The remains of the reduced writes of one key, and their short form in a table.
+
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+
+use crate::effect::{Effect, Kind};
+use crate::encoding::write_value;
+use crate::entry::Entry;
+use crate::position::{Origin, Stamp, Vector};
+
+/// The bits of `Written::kinds`. Updates of one of the first four kinds commute, or overwrite each other by their elements.
+const COUNTER: u8 = 1;
+const FIELDS: u8 = 2;
+const MEMBERS: u8 = 4;
+const SCORES: u8 = 8;
+/// The result depends on the order, or on the time.
+const ORDERED: u8 = 16;
+/// Another replica has reduced some of the writes, so their elements are unknown.
+const LACKS_ELEMENTS: u8 = 32;
+/// A client has waited until all datacenters had one of the writes.
+const AWAITED: u8 = 64;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Written {
+    pub last: Stamp,
+    pub overwritten: Stamp,
+    /// The last effect that has set or removed the deadline, and that deadline.
+    pub deadline: (Stamp, Option<u64>),
+    /// The last entry of each stream that has written the key.
+    pub writers: Vector,
+    kinds: u8,
+}
+
+fn kinds_of(effect: &Effect) -> u8 {
+    let kind = match effect.head.kind {
+        Kind::Overwrite => 0,
+        Kind::Add => COUNTER,
+        Kind::HashPut | Kind::HashDelete | Kind::HashAdd => FIELDS,
+        Kind::SetMember => MEMBERS,
+        Kind::SortedPut | Kind::SortedDelete => SCORES,
+        _ => ORDERED,
+    };
+    kind | effect.deadlines().next().map_or(0, |_| ORDERED)
+}
+
+impl Written {
+    /// Returns `None` for an effect that writes no key.
+    pub fn of(entry: &Entry, effect: &Effect) -> Option<Written> {
+        let (last, overwritten) = match effect.head.kind {
+            Kind::Flush | Kind::Message | Kind::FieldProbe => return None,
+            Kind::Overwrite => (entry.stamp(), entry.stamp()),
+            // The stamps of the writes that an image contains are earlier than its own.
+            Kind::Image | Kind::ElementImage => Default::default(),
+            _ => (entry.stamp(), Stamp::default()),
+        };
+        let is_awaited = entry.decision.as_ref().is_some_and(|decision| decision.is_awaited_everywhere);
+        let kinds = kinds_of(effect) | if is_awaited { AWAITED } else { 0 };
+        let deadline = if effect.changes_deadline() { (last, effect.head.deadline) } else { Default::default() };
+        Some(Written { last, overwritten, deadline, writers: Vector::of(entry.origin, entry.number), kinds })
+    }
+
+    /// Adds earlier effects, or concurrent ones.
+    pub fn join(&mut self, other: &Written) {
+        if other.deadline.0 > self.deadline.0 {
+            self.deadline = other.deadline;
+        }
+        (self.last, self.overwritten) = (self.last.max(other.last), self.overwritten.max(other.overwritten));
+        self.writers.join(&other.writers);
+        self.kinds |= other.kinds;
+    }
+
+    pub fn without_elements(self) -> Written {
+        Written { kinds: self.kinds | LACKS_ELEMENTS, ..self }
+    }
+
+    pub fn lacks_elements(&self) -> bool {
+        self.kinds & LACKS_ELEMENTS != 0
+    }
+
+    pub fn is_awaited(&self) -> bool {
+        self.kinds & AWAITED != 0
+    }
+
+    /// Returns true if the key gets the same value whether this update comes before or after these writes.
+    pub fn commutes_with(&self, update: &Effect) -> bool {
+        let kinds = (self.kinds | kinds_of(update)) & !(LACKS_ELEMENTS | AWAITED);
+        kinds.is_power_of_two() && kinds != ORDERED
+    }
+}
+
+/// The streams that a table names, by their positions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Streams(Vec<Origin>);
+
+type PackedStamp = (u64, usize);
+/// The stamps of the overwrite and of the deadline are left out if they are the last one.
+type Packed = (u8, PackedStamp, [Option<PackedStamp>; 2], Option<u64>, SmallVec<[(usize, u64); 4]>);
+
+impl Streams {
+    fn position(&mut self, origin: Origin) -> usize {
+        self.0.iter().position(|own| *own == origin).unwrap_or_else(|| {
+            self.0.push(origin);
+            self.0.len() - 1
+        })
+    }
+
+    pub fn pack_stamp(&mut self, Stamp(micros, origin): Stamp) -> PackedStamp {
+        (micros, self.position(origin))
+    }
+
+    pub fn unpack_stamp(&self, (micros, position): PackedStamp) -> Option<Stamp> {
+        Some(Stamp(micros, *self.0.get(position)?))
+    }
+
+    pub fn pack(&mut self, Written { last, overwritten, deadline, writers, kinds }: &Written) -> Vec<u8> {
+        let earlier = [*overwritten, deadline.0].map(|stamp| (stamp != *last).then(|| self.pack_stamp(stamp)));
+        let writers = writers.iter().map(|(origin, number)| (self.position(origin), number)).collect();
+        let packed: Packed = (*kinds, self.pack_stamp(*last), earlier, deadline.1, writers);
+        let mut bytes = Vec::with_capacity(64);
+        write_value(&packed, &mut bytes);
+        bytes
+    }
+
+    pub fn unpack(&self, bytes: &[u8]) -> Option<Written> {
+        let (kinds, last, earlier, deadline, numbers): Packed = postcard::from_bytes(bytes).ok()?;
+        let mut writers = Vector::default();
+        for (position, number) in numbers {
+            writers.set(*self.0.get(position)?, number);
+        }
+        let [overwritten, changed] = earlier.map(|stamp| self.unpack_stamp(stamp.unwrap_or(last)));
+        let (last, deadline) = (self.unpack_stamp(last)?, (changed?, deadline));
+        Some(Written { last, overwritten: overwritten?, deadline, writers, kinds })
+    }
+}

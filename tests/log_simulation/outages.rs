@@ -1,0 +1,226 @@
+//! Outages during which the writes exceed the memory of the logs.
+
+use dynomite_log::Counts;
+use dynomite_log::rules::{Rule, WITHOUT};
+use dynomite_tests::resp::words;
+
+use crate::shards::{ask, keys, replies};
+use crate::world::World;
+
+const LIMIT: usize = 256 << 10;
+/// The files of the first kind of disk keep no more than the memory does.
+const SMALL_DISK: u64 = 1;
+const LARGE_DISK: u64 = 1000;
+
+fn start(racks: &[usize], disk_factor: u64) -> World {
+    let mut world = World::new(fastrand::Rng::with_seed(1), racks);
+    (world.bytes_max, world.disk_factor, world.jitter) = (LIMIT, disk_factor, 1);
+    for at in 0..world.nodes.len() {
+        world.kill(at, true);
+        world.start(at);
+    }
+    world.run(5000);
+    assert!(world.is_settled(true));
+    world
+}
+
+/// Cuts the nodes before this one from the others.
+fn cut(world: &mut World, first: usize) {
+    let count = world.nodes.len();
+    world.cuts.extend((0..first).flat_map(|one| (first..count).flat_map(move |other| [(one, other), (other, one)])));
+    world.run(2500);
+}
+
+/// Writes four times the limit through a node, to 100 keys of its own.
+fn overflow(world: &mut World, at: usize) {
+    for number in 0..200 {
+        world.send(at, at, &words(&format!("SET {at}:{} {number}{}", number % 100, "x".repeat(5000))));
+        world.run(30);
+        assert_eq!(replies(world, at), "+OK\r\n", "write {number}");
+    }
+    assert!(counts(world, at).entries_overflowed > 0);
+}
+
+/// Writes and deletes keys whose names exceed the limit, so that a majority forgets the reduced keys.
+pub fn overflow_keys(world: &mut World, at: usize) {
+    for number in 0..8 {
+        let key = format!("{number}{}", "k".repeat(world.bytes_max / 4));
+        assert_eq!(
+            ask(world, at, at, &format!("SET {key} 1")) + &ask(world, at, at, &format!("DEL {key}")),
+            "+OK\r\n:1\r\n"
+        );
+    }
+}
+
+fn counts(world: &World, at: usize) -> Counts {
+    world.nodes[at].writer.as_ref().unwrap().status().counts
+}
+
+fn read(world: &mut World, line: &str) -> String {
+    let millis = world.wall_millis(0);
+    world.nodes[0].datastore.ask(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), millis).join(" ")
+}
+
+fn lost(world: &World) -> u64 {
+    world.nodes.iter().map(|node| node.writer.as_ref().unwrap().status().loss.entries).max().unwrap()
+}
+
+/// Ends the cuts. Returns false if a request at one of these nodes fails or takes over a second, or a node is rebuilt.
+fn serves_while_catching_up(world: &mut World, nodes: &[usize], level: &str) -> bool {
+    let rebuilds = |world: &World| (0..world.nodes.len()).map(|at| counts(world, at).rebuilds).sum::<u64>();
+    let (before, mut serves) = (rebuilds(world), true);
+    for at in nodes {
+        ask(world, *at, 100 + at, &format!("DYNO_CONFIG:CONN_CONSISTENCY {level}"));
+    }
+    world.cuts.clear();
+    for _ in 0..100 {
+        nodes.iter().for_each(|at| world.send(*at, 100 + at, &words("INCR served")));
+        let mut waiting = nodes.to_vec();
+        for _ in 0..100 {
+            world.run(10);
+            waiting.retain(|at| !replies(world, 100 + at).starts_with(':'));
+            if waiting.is_empty() {
+                break;
+            }
+        }
+        serves &= waiting.is_empty();
+    }
+    world.run(3000);
+    serves && rebuilds(world) == before
+}
+
+/// Both datacenters write their own keys, and then some common ones.
+fn partitioned(disk_factor: u64) -> World {
+    let mut world = start(&[3, 3], disk_factor);
+    assert_eq!(ask(&mut world, 0, 0, "MSET gone 1 kept 1"), "+OK\r\n");
+    cut(&mut world, 3);
+    ask(&mut world, 4, 4, "SET text earlier;INCRBY sum 1;HSET hash a earlier b 1;SET reset 100;DEL gone");
+    ask(&mut world, 1, 1, "SET text later;INCRBY sum 2;HSET hash a later c 1;INCR reset");
+    [1, 4].into_iter().for_each(|at| overflow(&mut world, at));
+    world
+}
+
+#[test]
+fn two_datacenters_merge_the_entries_in_their_files_without_a_loss() {
+    let mut world = partitioned(LARGE_DISK);
+    assert!(serves_while_catching_up(&mut world, &[0, 2, 3, 5], "dc_quorum"));
+    assert_eq!(keys(&mut world).len(), 206);
+    assert_eq!(read(&mut world, "MGET text sum reset kept served"), "later 3 101 1 400");
+    assert_eq!((read(&mut world, "HMGET hash a b c"), lost(&world)), ("later 1 1".to_owned(), 0));
+}
+
+#[test]
+fn without_the_reduced_stamps_an_earlier_write_replaces_a_later_one() {
+    WITHOUT.set(Some(Rule::Reduction));
+    let mut world = partitioned(LARGE_DISK);
+    world.cuts.clear();
+    world.run(10_000);
+    assert_ne!(read(&mut world, "MGET text reset") + &read(&mut world, "HGET hash a"), "later 101later");
+}
+
+#[test]
+fn two_datacenters_with_only_the_keys_keep_the_later_writes_and_report_the_others() {
+    for without in [None, Some(Rule::Overruled)] {
+        WITHOUT.set(without);
+        let mut world = partitioned(SMALL_DISK);
+        assert!(serves_while_catching_up(&mut world, &[0, 2, 3, 5], "dc_quorum"));
+        assert_eq!(keys(&mut world).len(), 206);
+        assert_eq!(read(&mut world, "MGET text sum reset kept served"), "later 2 1 1 400");
+        assert_eq!(lost(&world), if without.is_none() { 3 } else { 0 });
+    }
+}
+
+#[test]
+fn a_datacenter_that_has_written_little_serves_while_it_catches_up() {
+    for (disk_factor, without) in [(SMALL_DISK, None), (LARGE_DISK, None), (SMALL_DISK, Some(Rule::Bridge))] {
+        WITHOUT.set(without);
+        let mut world = start(&[3, 3], disk_factor);
+        cut(&mut world, 3);
+        ask(&mut world, 4, 4, "INCRBY sum 1;SET reset 100");
+        ask(&mut world, 1, 1, "INCRBY sum 2;INCR reset");
+        overflow(&mut world, 1);
+        assert_eq!(serves_while_catching_up(&mut world, &[3, 5], "dc_quorum"), without.is_none());
+        if without.is_none() {
+            assert_eq!(keys(&mut world).len(), 103);
+            // The overwrite needs the later increment again, which only the files have.
+            let expected = if disk_factor == LARGE_DISK { ("3 101", 0) } else { ("3 1", 1) };
+            assert_eq!((&read(&mut world, "MGET sum reset")[..], lost(&world)), expected);
+        }
+    }
+}
+
+#[test]
+fn a_long_backlog_crosses_the_distance_once() {
+    for disk_factor in [SMALL_DISK, LARGE_DISK] {
+        let mut world = start(&[1, 3], disk_factor);
+        cut(&mut world, 1);
+        for round in 0..100 {
+            let pairs: String = (0..10).map(|key| format!(" {round}:{key} {}", "x".repeat(10_000))).collect();
+            assert_eq!(ask(&mut world, 0, 0, &format!("MSET{pairs}")), "+OK\r\n");
+        }
+        let before = world.nodes[0].sent.1;
+        world.cuts.clear();
+        world.run(10_000);
+        assert_eq!(keys(&mut world).len(), 1000);
+        let sent = world.nodes[0].sent.1 - before;
+        assert!((10_000_000..13_500_000).contains(&sent), "{sent} bytes with disk {disk_factor}");
+    }
+}
+
+#[test]
+fn the_survivor_of_two_racks_goes_on_writing_also_after_its_restart() {
+    for disk_factor in [SMALL_DISK, LARGE_DISK] {
+        let mut world = start(&[2], disk_factor);
+        world.kill(0, true);
+        world.run(2000);
+        ask(&mut world, 1, 1, "INCR first");
+        overflow(&mut world, 1);
+        world.kill(1, true);
+        world.start(1);
+        world.run(2000);
+        overflow(&mut world, 1);
+        world.start(0);
+        assert_eq!(keys(&mut world).len(), 101);
+        let (counts, copies) = (counts(&world, 0), if disk_factor == SMALL_DISK { 101 } else { 0 });
+        assert_eq!((counts.rebuilds, counts.keys_copied, lost(&world)), (0, copies, 0));
+    }
+}
+
+#[test]
+fn a_replica_that_dies_at_any_moment_of_its_return_loses_no_key() {
+    for millis in (0..900).step_by(23) {
+        let mut world = start(&[1, 1], SMALL_DISK);
+        assert_eq!(ask(&mut world, 0, 0, "SET flushed 1"), "+OK\r\n");
+        cut(&mut world, 1);
+        assert_eq!(ask(&mut world, 1, 1, "FLUSHALL"), "+OK\r\n");
+        [0, 1].into_iter().for_each(|at| overflow(&mut world, at));
+        world.cuts.clear();
+        world.run(millis);
+        world.kill(0, true);
+        world.start(0);
+        assert_eq!((keys(&mut world).len(), counts(&world, 0).rebuilds, lost(&world)), (200, 0, 0), "{millis} ms");
+    }
+}
+
+#[test]
+fn a_minority_refuses_writes_only_when_neither_memory_nor_disk_holds_their_keys() {
+    for (at, disk_factor, is_refused) in
+        [(2, SMALL_DISK, true), (2, 4, true), (2, LARGE_DISK, false), (0, SMALL_DISK, false)]
+    {
+        let mut world = start(&[3], disk_factor);
+        cut(&mut world, 2);
+        let mut written = 0;
+        while written < 60 && ask(&mut world, at, at, &format!("SET {written}{} 1", "k".repeat(20_000))) == "+OK\r\n" {
+            written += 1;
+        }
+        world.run(6000);
+        assert_eq!(
+            replies(&mut world, at).contains("log is full"),
+            is_refused,
+            "{written} writes with disk {disk_factor}"
+        );
+        assert!(written >= 9 && world.nodes[at].writer.as_ref().unwrap().status().bytes < 2 * LIMIT);
+        world.cuts.clear();
+        assert_eq!((keys(&mut world).len(), lost(&world)), (written, 0), "disk {disk_factor}");
+    }
+}
