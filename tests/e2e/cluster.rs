@@ -24,6 +24,7 @@ mod log_choice;
 mod log_convergence;
 mod log_digits;
 mod log_histories;
+mod log_large_keys;
 mod log_losses;
 mod log_outages;
 mod log_refusals;

@@ -19,7 +19,7 @@ pub fn read(world: &mut World, line: &str) -> Vec<String> {
 }
 
 /// Two datacenters execute one request each, and neither has seen the other one.
-fn write_concurrently(world: &mut World, lines: [&str; 2]) {
+pub fn write_concurrently(world: &mut World, lines: [&str; 2]) {
     for (at, line) in lines.into_iter().enumerate() {
         world.send(at, at, &words(line));
         world.run(2);

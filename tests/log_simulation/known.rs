@@ -34,7 +34,6 @@ pub const KNOWN: &[Known] = &[
         applies: |evidence| evidence.key_precedes(Fault::FlushKeys) && !evidence.is_at_rest_in_noticed_flushes(),
         example: Some((&[Feature::Flushes], &[Fault::FlushKeys], 0)),
     },
-    cost("whole keys are copied", "RENAME copies its whole key.", &[Kind::Cost(Cause::WholeKeyCopies)]),
     cost(
         "scripts are sent as text",
         "A datastore gets a script's text with each call.",

@@ -26,6 +26,8 @@ mod cost;
 mod datastore;
 #[cfg(test)]
 mod deletions;
+#[cfg(test)]
+mod derived;
 mod disk;
 #[cfg(test)]
 mod elements;

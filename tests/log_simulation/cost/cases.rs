@@ -95,12 +95,12 @@ fn concurrent_pushes_copy_a_large_list_at_a_limited_rate() {
 }
 
 #[test]
-fn a_rename_copies_its_key() {
-    for (members, expected) in [(1, None), (3000, Some(Cause::WholeKeyCopies))] {
+fn a_rename_copies_no_large_key() {
+    for members in [1, 5000] {
         let mut world = start(&[3]);
         ask(&mut world, 0, 0, &format!("SADD {{k}}0{}", (0..members).map(|one| format!(" {one}")).collect::<String>()));
-        assert_eq!(ask(&mut world, 0, 0, "RENAME {k}0 {k}1"), "+OK\r\n");
-        assert_eq!(cause(&mut world), expected);
+        assert_eq!(ask(&mut world, 0, 0, "RENAME {k}0 {k}2"), "+OK\r\n");
+        assert_eq!(cause(&mut world), None);
     }
 }
 

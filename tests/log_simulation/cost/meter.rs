@@ -27,7 +27,10 @@ const MERGED: &str = "set setex psetex setnx getset mset msetnx del unlink getde
     hincrby sadd srem spop zadd zrem zpopmin zpopmax xadd setbit pfadd";
 /// The same, but concurrent ones may need a copy of their element.
 const MERGED_BY_ELEMENT: &str = "zincrby hincrbyfloat";
-const DUMPED: &str =
+/// These compute a key from others. A result of up to so many bytes may be dumped, and a short script chooses that.
+const DUMPED_BYTES_MAX: u64 = 16 << 10;
+const CHOICE: Amount = Amount([0, 8, 800, 0]);
+const DERIVED: &str =
     "rename renamenx copy bitop sdiffstore sinterstore sunionstore zdiffstore zinterstore zunionstore zrangestore";
 /// The writer sends a script of its own for these, which belongs to `Cause::ScriptTexts`.
 const SCRIPTED: &str = "xadd ltrim zremrangebyrank zremrangebyscore zremrangebylex";
@@ -171,8 +174,8 @@ impl Meter {
         // A command that is not merged may move the content of one key to another.
         let sizes = request.keys().filter(|_| !is_among(name, MERGED)).filter_map(|key| Some(self.keys.get(key)?.size));
         let largest = sizes.max_by_key(|size| size.bytes).unwrap_or_default();
-        if is_among(name, DUMPED) {
-            self.allow(Cause::WholeKeyCopies, shape.image(largest) * 2);
+        if is_among(name, DERIVED) {
+            self.needed += CHOICE + shape.image(largest) * u64::from(largest.bytes <= DUMPED_BYTES_MAX);
         }
         for key in request.keys() {
             self.on_written_key(at, request, key, share, largest);

@@ -32,14 +32,12 @@ const MEASURES: [&str; 4] = ["bytes between nodes", "datastore commands", "datas
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// RENAME, COPY and the STORE commands copy a whole key.
-    WholeKeyCopies,
     /// A datastore gets the text of a script with each call.
     ScriptTexts,
     Unexplained,
 }
 
-const KNOWN: [Cause; 2] = [Cause::WholeKeyCopies, Cause::ScriptTexts];
+const KNOWN: [Cause; 1] = [Cause::ScriptTexts];
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Violation {

@@ -196,6 +196,11 @@ impl Batch {
         self.push_words([script::REMOVED_HEAD, words].as_flattened());
     }
 
+    /// Adds a call of `effect/result.lua`.
+    pub fn push_result(&mut self, key: &[u8], sources: &[&[u8]]) {
+        self.push_words(&[&script::RESULT_HEAD[..], &[key], sources].concat());
+    }
+
     /// Adds a call of `batch/ended.lua`.
     pub fn push_ended(&mut self, arguments: [&[u8]; 4]) {
         self.push_words([script::ENDED_HEAD, arguments].as_flattened());

@@ -372,7 +372,7 @@ impl DirtyKeys {
     /// Takes note of an executed effect if it is an overwrite or a flush.
     pub fn on_replacement(&mut self, effect: &Effect, records: &mut Frame) {
         match effect.head.kind {
-            Kind::Overwrite => self.on_overwrite(&effect.key, records),
+            Kind::Overwrite | Kind::Derived => self.on_overwrite(&effect.key, records),
             Kind::Flush => self.on_flush(effect.database, records),
             _ => {}
         }

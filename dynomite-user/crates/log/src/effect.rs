@@ -1,6 +1,7 @@
-//! An effect: a deterministic command that reads and writes one key, with what the merge must know about it.
+//! An effect: a deterministic command that writes one key, with what the merge must know about it.
 //! Owns: the encoding of effects in an entry. `forms` derives them from requests.
 
+pub mod derived;
 pub mod elements;
 pub mod fields;
 pub mod forms;
@@ -59,6 +60,10 @@ pub enum Kind {
     Select,
     /// HSET or `ZADD XX` of one element, with the value that the origin had after the entry's `seen`. Since version 8.
     ElementImage,
+    /// PEXPIRETIME of a key that the next `Derived` reads, with the origin's reply as its probe. Since version 8.
+    Source,
+    /// A command that overwrites its key with a value that it computes from other keys. Since version 8.
+    Derived,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,7 +180,12 @@ impl Effect {
 
     /// Returns true for an effect that sets or removes a key's deadline.
     pub fn changes_deadline(&self) -> bool {
-        matches!(self.head.kind, Kind::Overwrite | Kind::Deadline | Kind::Flush)
+        self.overwrites() || matches!(self.head.kind, Kind::Deadline | Kind::Flush)
+    }
+
+    /// Returns true for an effect that replaces the value and the deadline of its key.
+    pub fn overwrites(&self) -> bool {
+        matches!(self.head.kind, Kind::Overwrite | Kind::Derived)
     }
 
     pub fn is_named(&self, name: &str) -> bool {
@@ -239,11 +249,17 @@ pub struct Effects<'a> {
     all: &'a Bytes,
     rest: &'a [u8],
     database: Database,
+    has_sources: bool,
 }
 
 impl<'a> Effects<'a> {
     pub fn of(all: &'a Bytes) -> Effects<'a> {
-        Effects { all, rest: all, database: Database::FIRST }
+        Effects { all, rest: all, database: Database::FIRST, has_sources: false }
+    }
+
+    /// Includes the effects of the kind `Source`, which write nothing.
+    pub fn with_sources(self) -> Effects<'a> {
+        Effects { has_sources: true, ..self }
     }
 }
 
@@ -255,10 +271,11 @@ impl Iterator for Effects<'_> {
             let ((head, len), rest) = postcard::take_from_bytes::<(Head, usize)>(self.rest).ok()?;
             let (command, rest) = rest.split_at_checked(len)?;
             self.rest = rest;
-            if head.kind != Kind::Select {
-                return Effect::new(head, self.database, self.all.slice_ref(command));
+            match head.kind {
+                Kind::Select => self.database = Database::new(head.probe)?,
+                Kind::Source if !self.has_sources => {}
+                _ => return Effect::new(head, self.database, self.all.slice_ref(command)),
             }
-            self.database = Database::new(head.probe)?;
         }
     }
 }

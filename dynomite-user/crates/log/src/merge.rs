@@ -75,8 +75,8 @@ fn class_of(effect: &Effect) -> Class {
         Kind::SetMember => Class::Set,
         Kind::SortedPut | Kind::SortedDelete => Class::SortedSet,
         Kind::StreamAdd => Class::Stream,
-        Kind::Other | Kind::Overwrite | Kind::Flush | Kind::Message => Class::Other,
-        Kind::Image | Kind::ElementImage | Kind::FieldProbe | Kind::Select => Class::Other,
+        Kind::Other | Kind::Overwrite | Kind::Derived | Kind::Flush | Kind::Message => Class::Other,
+        Kind::Image | Kind::ElementImage | Kind::FieldProbe | Kind::Source | Kind::Select => Class::Other,
     }
 }
 
@@ -194,7 +194,7 @@ impl History {
         self.deadline = self.deadline.into_iter().chain(effect.deadlines()).min();
         self.lives.add(entry, effect);
         match effect.head.kind {
-            Kind::Overwrite | Kind::Flush => self.overwritten = self.overwritten.max(stamp),
+            Kind::Overwrite | Kind::Derived | Kind::Flush => self.overwritten = self.overwritten.max(stamp),
             Kind::Image | Kind::ElementImage | Kind::FieldProbe => {}
             _ => {
                 let changes = self.changes.get_or_insert_default();
@@ -212,15 +212,18 @@ impl History {
         }
     }
 
+    fn has_concurrent(&self, entry: &Entry) -> bool {
+        self.writers.iter().any(|(origin, number)| *origin != entry.origin && *number > entry.seen.get(*origin))
+    }
+
     /// Merges an effect that has not been added yet. `now` is the wall clock in milliseconds.
     pub fn merge(&self, entry: &Entry, effect: Effect, now: u64) -> Merged {
         let (stamp, kind) = (entry.stamp(), effect.head.kind);
-        let is_other = |(origin, number): &(Origin, u64)| *origin != entry.origin && *number > entry.seen.get(*origin);
-        if !self.writers.iter().any(is_other) {
+        if !self.has_concurrent(entry) {
             return Merged::unopposed(entry, effect);
         }
         let (has_deadlines, is_persisted) = (self.deadline.is_some(), self.lives.is_persisted());
-        let is_created = kind != Kind::Overwrite && self.lives.is_created_without(entry);
+        let is_created = !effect.overwrites() && self.lives.is_created_without(entry);
         let setting = Setting {
             is_concurrent: true,
             has_deadlines,
@@ -239,7 +242,7 @@ impl History {
             merged.effects.push((effect, None));
             return merged;
         }
-        if kind == Kind::Overwrite {
+        if effect.overwrites() {
             merged.overwrite(effect, self.later(stamp, |later| Some(later.clone())));
             merged.differs = has_expired && merged.effects.len() > 1;
             return merged;

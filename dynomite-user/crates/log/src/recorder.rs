@@ -21,6 +21,8 @@ pub use records::write_effects;
 pub const FORBIDS: &str = "dyn_o_mite:forbidden keys";
 /// Such an argument for the position of this datacenter and the number of datacenters, as in `0/2`. It precedes `FORBIDS`.
 pub const DATACENTER: &str = "dyn_o_mite:datacenter";
+/// A last argument while the cluster's version has no derived effects. It precedes `DATACENTER`.
+pub const DUMPS: &str = "dyn_o_mite:dumps";
 /// The error of a script that has tried to use a forbidden key.
 const STOPPED: &str = "Dynomite: The script is stopped at a key that it has not declared, and that the leader lacks";
 const BEGIN: &[u8] = b"--[[dynomite]] ";
@@ -47,6 +49,7 @@ impl Recorder {
         let prefix = |tail: &str| {
             let record = include_str!("recorder/record.lua").replace("@GENERAL@", include_str!("recorder/general.lua"));
             let record = record.replace("@REMOVED@", removals::FUNCTION);
+            let record = record.replace("@RESULT@", include_str!("effect/result.lua"));
             let record = record.replace("@OWNERS_FUNCTION@", &owners::function());
             let lines = record.lines().chain(tail.lines()).map(str::trim);
             let text = lines.filter(|line| !line.starts_with("--")).collect::<Vec<_>>().join(" ");
@@ -55,6 +58,7 @@ impl Recorder {
                 .replace("@LIST@", &settings.own_key("recording"))
                 .replace("@OWNERS@", owners::OWNERS)
                 .replace("@FORBIDS@", FORBIDS)
+                .replace("@DUMPS@", DUMPS)
                 .replace("@DATACENTER@", DATACENTER)
                 .replace("@STOPPED@", STOPPED)
                 .replace("@FORMS@", &forms::all())

@@ -24,6 +24,7 @@
 //! | `lacking`, `eviction` | keeps decisions from keys that the datastore lacks |
 //! | `audit`, `samples` | notices a datastore that has lost most of its keys |
 //! | `source`, `rebuild`, `copying`, `readings` | finds the source of all keys; gets and gives their values |
+//! | `derived` | the effects that compute a key from other keys, such as RENAME |
 //! | `elements`, `image_rate` | logs and applies images of single elements; limits the rate of those of whole keys |
 //! | `flush`, `retirement` | deletes the keys of the shard: for a client, and when other nodes own them |
 //! | `archive`, `replay`, `losses` | keeps files back to the datastore's last save, and applies them again; reports the writes that are lost all the same |
@@ -38,6 +39,7 @@ mod batches;
 mod bridge;
 mod copying;
 mod delivery;
+mod derived;
 mod elements;
 mod ending;
 mod eviction;
@@ -129,6 +131,7 @@ pub struct Replica {
     libraries: libraries::Libraries,
     listing: Option<flush::Listing>,
     copying: copying::Copying,
+    overtaken: derived::Overtaken,
     image_rate: image_rate::ImageRate,
     questions: readings::Questions,
     eviction: eviction::Eviction,

@@ -29,6 +29,12 @@ pub enum Rule {
     ElementReplay,
     /// Of two images the later one counts.
     ImageOrder,
+    /// A key that is computed from sources which may differ from the origin's gets the origin's value.
+    Sources,
+    /// A late flush spares a key that a later effect has computed.
+    Spare,
+    /// A derived effect waits for a copy of its key, if an earlier one has overtaken a copy.
+    Overtaken,
     /// The keys of a batch whose reply was lost need a copy.
     LostReply,
     /// An entry stays until all replicas have it.

@@ -48,6 +48,7 @@ local function execute(first, last)
   if ARGV[first] == 'SPLIT' then return split(ARGV[first + 1], first + 2, last) end
   if ARGV[first] == 'INSERT' then return insert(ARGV[first + 1], first + 2, last) end
   if ARGV[first] == 'REMOVED' then return dyno_removed(unpack(ARGV, first + 1, last)) end
+  if ARGV[first] == 'RESULT' then return dyno_result(unpack(ARGV, first + 1, last)) end
   if ARGV[first] == 'ENDED' then return ended(unpack(ARGV, first + 1, last)) end
   return redis.pcall(unpack(ARGV, first, last))
 end

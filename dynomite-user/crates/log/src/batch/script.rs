@@ -1,5 +1,5 @@
-//! The scripts of a batch. The writer has three commands of its own: INSERT, REMOVED and ENDED. In a transaction each is a
-//! script. A script cannot call another one, so the script for a datastore that is out of memory knows them all.
+//! The scripts of a batch. The writer has four commands of its own: INSERT, REMOVED, RESULT and ENDED. In a transaction each
+//! is a script. A script cannot call another one, so the script for a datastore that is out of memory knows them all.
 
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::commands::find;
@@ -15,12 +15,14 @@ const INSERT: &str = concat!(
     "return attempt(insert, ARGV[2], 3, #ARGV)"
 );
 const REMOVED: &str = concat!(include_str!("../effect/removed.lua"), "return dyno_removed(unpack(ARGV, 2))");
+const RESULT: &str = concat!(include_str!("../effect/result.lua"), "return dyno_result(unpack(ARGV, 2))");
 const ENDED: &str = concat!(include_str!("ended.lua"), "return ended(unpack(ARGV, 2))");
 const APPLY: &str = concat!(
     "#!lua flags=allow-oom\n",
     include_str!("attempt.lua"),
     include_str!("insert.lua"),
     include_str!("../effect/removed.lua"),
+    include_str!("../effect/result.lua"),
     include_str!("ended.lua"),
     include_str!("apply.lua")
 );
@@ -28,6 +30,7 @@ const APPLY: &str = concat!(
 /// The words that precede the arguments of each of those commands.
 pub const INSERT_HEAD: [&[u8]; 4] = [b"EVAL", INSERT.as_bytes(), b"0", b"INSERT"];
 pub const REMOVED_HEAD: [&[u8]; 4] = [b"EVAL", REMOVED.as_bytes(), b"0", b"REMOVED"];
+pub const RESULT_HEAD: [&[u8]; 4] = [b"EVAL", RESULT.as_bytes(), b"0", b"RESULT"];
 pub const ENDED_HEAD: [&[u8]; 4] = [b"EVAL", ENDED.as_bytes(), b"0", b"ENDED"];
 
 /// Returns the commands of INSERT with arguments that change nothing. A denial of one of them stops the transaction before it
@@ -43,7 +46,9 @@ pub fn insert_checks(key: &[u8]) -> [Vec<&[u8]>; 5] {
 }
 
 fn is_own(command: &[u8]) -> bool {
-    [INSERT_HEAD, REMOVED_HEAD, ENDED_HEAD].into_iter().any(|head| Arguments::of(command).take(head.len()).eq(head))
+    [INSERT_HEAD, REMOVED_HEAD, RESULT_HEAD, ENDED_HEAD]
+        .into_iter()
+        .any(|head| Arguments::of(command).take(head.len()).eq(head))
 }
 
 /// The blocking commands that a full datastore serves. `apply.lua` takes their elements without a wait.

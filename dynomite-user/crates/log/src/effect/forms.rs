@@ -12,7 +12,7 @@ use dynomite_protocol::{Command, Flags, Keys, PopFrom, Replay, Request};
 use smallvec::SmallVec;
 
 use super::misses::{self, Evicting};
-use super::{ABSENT, Effect, Head, Kind, UNPROBED, Value, fields, integer, removals, streams};
+use super::{ABSENT, Effect, Head, Kind, UNPROBED, Value, derived, fields, integer, removals, streams};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
@@ -44,7 +44,7 @@ pub enum Form {
     Claim,
     AutoClaim,
     JsonSetMany,
-    /// The effect is the value of the key at this position afterwards.
+    /// The effect is the value of the key at this position afterwards, or is `derived`.
     Result(u8),
     /// The effects are the values of the keys that have changed. This form is right for every write.
     Changes,
@@ -326,7 +326,14 @@ impl Execution<'_> {
             }
             Form::Result(_) | Form::Stored | Form::Rename => {
                 let After::Value(result) = self.form.after(self.request) else { return Some(()) };
-                let deadline = self.deadline.filter(|deadline| *deadline == ABSENT || self.dump.is_some())?;
+                let deadline = self.deadline?;
+                if deadline != ABSENT && self.dump.is_none() {
+                    derived::write_effects(self, result, out)?;
+                    if deadline >= 0 {
+                        write_deadline(Head::of(Kind::Deadline), result, deadline, out);
+                    }
+                    return Some(());
+                }
                 if self.form == Form::Rename {
                     overwrite.write_words(&[b"DEL", key], out);
                 }

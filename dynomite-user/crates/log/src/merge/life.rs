@@ -97,7 +97,7 @@ impl Lives {
         if is_creation {
             self.created = self.created.max(stamp);
         }
-        if (is_creation || effect.head.kind == Kind::Overwrite) && is_later(self.beginning) {
+        if (is_creation || effect.overwrites()) && is_later(self.beginning) {
             self.beginning = Some(change);
         }
         if effect.head.kind == Kind::Deadline && found(effect).is_some() {

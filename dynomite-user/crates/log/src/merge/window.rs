@@ -90,6 +90,12 @@ impl Window {
         self.keys.get(&update.key[..]).filter(|_| update.may_create())?.lives.unseen_entry(entry)
     }
 
+    /// Returns true if an applied effect that this entry has not seen may have written the key of an effect.
+    pub fn has_concurrent(&self, entry: &Entry, effect: &Effect) -> bool {
+        self.flushed(effect) != Stamp::default()
+            || self.keys.get(&effect.key[..]).is_some_and(|history| history.has_concurrent(entry))
+    }
+
     /// Returns true if an applied update of one element is a part of the key's value here, and so may be repeated behind an image
     /// of that element. The window must cover the update's entry.
     pub fn still_counts(&self, entry: &Entry, update: &Effect, now: u64) -> bool {

@@ -1,7 +1,8 @@
 //! Tells `record.lua` what it must observe for each command.
 //!
-//! A form has three characters. The first says which keys are probed before the command, or is `r` for a read and `x` for a
-//! command that is refused. The second says what is examined after it. The third is the position of its first option.
+//! A form has three characters. The first says which keys are probed before the command, or is `r` for a read, `x` for a
+//! command that is refused, and `d` for one that may be logged as a derived effect.
+//! The second says what is examined after it. The third is the position of its first option.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -10,6 +11,7 @@ use dynomite_protocol::resp::commands::COMMANDS;
 use dynomite_protocol::resp::options;
 use dynomite_protocol::{Command, Flags, Keys, Kind};
 
+use crate::effect::derived;
 use crate::effect::forms::{FORMS, Form};
 
 /// A script builds its table at each call, so the table stays small. The recorder searches `all` for other names.
@@ -67,6 +69,7 @@ pub fn syntaxes() -> String {
 fn letters(command: &Command) -> [u8; 2] {
     let form = Form::of_command(command);
     let before = match command.keys {
+        _ if derived::COMMANDS.contains(&command.name) => b'd',
         _ if !form.probes() => b'0',
         Keys::At(1) => b'1',
         Keys::At(_) | Keys::Pair { .. } => b'2',
@@ -93,7 +96,7 @@ mod tests {
     #[test]
     fn the_table_tells_reads_from_writes() {
         let forms = all();
-        for part in "get=r-- set=0t3 lpop=1-- sort=0s- xgroup=2-- xadd=1~2 rename=02- select=x--".split(' ') {
+        for part in "get=r-- set=0t3 lpop=1-- sort=0s- xgroup=2-- xadd=1~2 rename=d2- select=x--".split(' ') {
             assert!(forms.contains(&format!(" {part}")), "{part}");
         }
     }

@@ -62,8 +62,12 @@ local function dyno_probe(word)
   return (kind == 'string' or kind == 'number') and redis.call('PEXPIRETIME', word) or -3
 end
 @REMOVED@
+@RESULT@
 local function dyno_write(call, before, after, ...)
   local record = {false, false, false, ...}
+  -- Another replica may not have a key of another shard.
+  local may_derive = before == 'd' and not dyno_dumps and #record < 1000 and not (dyno_suspects and dyno_suspects[1])
+  if before == 'd' then before = may_derive and '*' or '0' end
   local probes, key, words, numbers = before == '1' and dyno_probe(record[5]), nil, nil, nil
   if before ~= '1' and before ~= '0' then
     probes = {}
@@ -89,6 +93,8 @@ local function dyno_write(call, before, after, ...)
   if after == 't' and type(reply) == 'table' and type(reply[2]) == 'number' and math.abs(reply[2]) >= 2 ^ 53 then
     dyno_record({true, false, {redis.call('PEXPIRETIME', key), redis.call('DUMP', key) or false}, 'RESTORE', key, '0', ''})
     return reply
+  elseif may_derive then
+    record[3] = {redis.call('PEXPIRETIME', key), dyno_result(key, select(2, ...))}
   elseif key then
     record[3] = {redis.call('PEXPIRETIME', key), after ~= 't' and redis.call('DUMP', key) or false}
   elseif words then

@@ -1,7 +1,7 @@
 -- Executes a command of a client's script, and records a write with the observations that its form asks for.
 -- `records.rs` describes a record. `dyno_forms` holds the forms of the commands that the script's text names.
 -- The list exists only during a batch of the writer, so a script that is called past the node records nothing.
-local dyno_records, dyno_count, dyno_elements, dyno_built, dyno_forbidden, dyno_datacenter, dyno_stop
+local dyno_records, dyno_count, dyno_elements, dyno_built, dyno_forbidden, dyno_datacenter, dyno_dumps, dyno_suspects, dyno_stop
 -- Moves the records into the elements for the list.
 local function dyno_pack()
   local type, records, elements = type, dyno_records, dyno_elements
@@ -37,12 +37,13 @@ local function dyno_general()
   return dyno_built
 end
 @OWNERS_FUNCTION@
-local dyno_check_owners, dyno_suspects
+local dyno_check_owners
 -- Runs a script, and pushes its records at once, also after an error. The SELECT of a script ends with it.
 local function dyno_run(keys, arguments, script)
   dyno_records, dyno_count, dyno_elements, dyno_stop = {}, 0, {}, nil
   dyno_forbidden = arguments[#arguments] == '@FORBIDS@' and table.remove(arguments) and table.remove(arguments)
   dyno_datacenter = arguments[#arguments] == '@DATACENTER@' and table.remove(arguments) and table.remove(arguments)
+  dyno_dumps = arguments[#arguments] == '@DUMPS@' and table.remove(arguments)
   dyno_check_owners, dyno_suspects = nil, nil
   if arguments[#arguments] == '@OWNERS@' and table.remove(arguments) then
     dyno_check_owners, dyno_suspects = dyno_owners(table.remove(arguments), keys)

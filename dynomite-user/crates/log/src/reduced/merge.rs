@@ -108,7 +108,7 @@ impl Reduced {
             _ if self.is_flushed(&effect.key, stamp) => Verdict::default(),
             Some(written) if written.overwritten > stamp => Verdict::default(),
             Some(written) if effect.head.kind == Kind::Deadline => merge_deadline(stamp, effect, &written),
-            Some(written) if effect.head.kind != Kind::Overwrite => self.merge_update(entry, &effect, &written),
+            Some(written) if !effect.overwrites() => self.merge_update(entry, &effect, &written),
             Some(written) if written.last > stamp => Verdict { needs_copy: true, ..Verdict::default() },
             _ => Verdict { effect: Some(effect), dropped, ..Verdict::default() },
         }

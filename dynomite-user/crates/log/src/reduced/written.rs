@@ -33,7 +33,7 @@ pub struct Written {
 
 fn kinds_of(effect: &Effect) -> u8 {
     let kind = match effect.head.kind {
-        Kind::Overwrite => 0,
+        Kind::Overwrite | Kind::Derived => 0,
         Kind::Add => COUNTER,
         Kind::HashPut | Kind::HashDelete | Kind::HashAdd => FIELDS,
         Kind::SetMember => MEMBERS,
@@ -48,7 +48,7 @@ impl Written {
     pub fn of(entry: &Entry, effect: &Effect) -> Option<Written> {
         let (last, overwritten) = match effect.head.kind {
             Kind::Flush | Kind::Message | Kind::FieldProbe => return None,
-            Kind::Overwrite => (entry.stamp(), entry.stamp()),
+            Kind::Overwrite | Kind::Derived => (entry.stamp(), entry.stamp()),
             // The stamps of the writes that an image contains are earlier than its own.
             Kind::Image | Kind::ElementImage => Default::default(),
             _ => (entry.stamp(), Stamp::default()),

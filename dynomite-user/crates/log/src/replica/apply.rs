@@ -56,7 +56,7 @@ impl Replica {
                     self.dirty.mark_for_rebuild(&effect.key, cx.now);
                 }
             } else if self.lacks_effects_of(&entry) {
-                if self.awaits_keys(&entry, flight, cx) {
+                if self.waits_for_copy(&entry, flight, cx) || self.awaits_keys(&entry, flight, cx) {
                     break;
                 }
                 flight.batch.reserve(entry.effects.len(), 0);
@@ -81,13 +81,21 @@ impl Replica {
     pub(super) fn plan_entry(&mut self, entry: &Arc<Entry>, flight: &mut Flight, cx: &mut Context) {
         let reached = self.reached(&flight.applied);
         let is_concurrent = self.cover(entry, &reached);
-        let (mut copies, mut elements) = (Vec::new(), Vec::new());
+        let (mut copies, mut elements, mut sources) = (Vec::new(), Vec::new(), Vec::new());
         let dropped = self.begin_entry(entry, cx);
         self.replay.on_entry(self.streams.is_new(entry));
-        for effect in entry.effects() {
+        for effect in entry.effects().with_sources() {
+            if effect.head.kind == Kind::Source {
+                sources.push(effect);
+                continue;
+            }
+            let sources = std::mem::take(&mut sources);
             let is_replaced = self.is_replaced_later(entry, &effect, cx);
             let verdict = self.merge_with_dropped((entry, dropped), effect, flight, cx);
-            let Verdict { effect: Some(effect), dropped, inherited, .. } = verdict else { continue };
+            let Verdict { effect: Some(effect), dropped, inherited, .. } = verdict else {
+                sources.iter().for_each(|source| self.end_source((entry, is_concurrent), source, flight, cx));
+                continue;
+            };
             // Writes that are concurrent with this one have left the memory.
             let is_unmergeable = dropped != Dropped::Nothing;
             match effect.head.kind {
@@ -130,7 +138,12 @@ impl Replica {
                     if let ([(_, ending)], Some(deadline)) = (&mut merged.effects[..], inherited) {
                         *ending = Some(Ending::Inherited(deadline));
                     }
+                    if kind == Kind::Derived {
+                        self.plan_sources((entry, is_concurrent), &sources, &mut merged, flight, cx);
+                    }
                     self.plan_merged(&key, &[merged], flight, cx);
+                    let others = sources.iter().filter(|source| source.key != key);
+                    others.for_each(|source| self.end_source((entry, is_concurrent), source, flight, cx));
                     if self.is_first_write_in_scan(&key) && !is_complete && cx.holds(&key) {
                         // The effect may have met a value that the rebuild has not replaced yet.
                         self.dirty.mark_for_rebuild(&key, cx.now);
@@ -169,7 +182,11 @@ impl Replica {
         }
         cx.watches.touch_database(flush.database);
         flight.push_insertions();
-        if !self.plan_deletions(entry, (flush.database, &flush.command), flight, cx) {
+        let spared = self.derived_after(entry, reached, |database| database == flush.database, cx);
+        flight.park(&spared, cx);
+        let is_flushed = self.plan_deletions(entry, (flush.database, &flush.command), flight, cx);
+        flight.take_back(&spared, cx);
+        if !is_flushed {
             return;
         }
         flight.steps.push(Step::Flushed(flush.database));
@@ -184,7 +201,7 @@ impl Replica {
                 flight.steps.push(Step::Raise(key, Trouble::Differs));
             } else if effect.head.kind == Kind::ElementImage {
                 flight.raise_elements(&effect);
-            } else if other.stamp() > entry.stamp() {
+            } else if other.stamp() > entry.stamp() && !spared.contains(&key) {
                 let mut merged = Merged::unopposed(&other, effect);
                 merged.assume_concurrent();
                 self.plan_merged(&key, &[merged], flight, cx);
@@ -284,7 +301,7 @@ impl Replica {
     }
 
     /// Returns the selected effects of the entries that `to` includes and `from` does not, in stamp order.
-    fn effects_between(&self, from: &Vector, to: &Vector, selects: impl Fn(&Effect) -> bool) -> Applied {
+    pub(super) fn effects_between(&self, from: &Vector, to: &Vector, selects: impl Fn(&Effect) -> bool) -> Applied {
         let mut found = Vec::new();
         for (origin, last) in to.iter() {
             let numbers = from.get(origin).max(self.store.floor().get(origin)) + 1..=last;
@@ -380,6 +397,14 @@ impl Replica {
                 sequence.push(history.merge(entry, effect.clone(), cx.wall_micros / 1000));
                 history.add(entry, effect);
             }
+            if sequence.iter().flat_map(|merged| &merged.effects).any(|(one, _)| one.head.kind == Kind::Derived) {
+                // The sources of that effect have changed since, so this replica keeps its value, or asks again.
+                match logged {
+                    Some(_) => flight.steps.push(Step::Raise(key, Trouble::Differs)),
+                    None => self.overtaken.insert(&key, cx.now),
+                }
+                continue;
+            }
             sequence.retain(|_| Rule::ImageReplay.holds());
             flight.push_insertions_of(&key);
             let bare = flight.batch.select_for(&key);
@@ -408,7 +433,7 @@ fn with_far_deadline(command: &[u8]) -> Bytes {
 
 /// Returns true if this replica applies an effect. An entry of a larger shard has effects for each of its parts.
 #[inline]
-fn concerns(entry: &Entry, effect: &Effect, view: &View) -> bool {
+pub fn concerns(entry: &Entry, effect: &Effect, view: &View) -> bool {
     let is_own = entry.shard == view.tokens.id();
     match effect.head.kind {
         // The client's node sends a message to all nodes that are no owners.
@@ -427,8 +452,7 @@ fn is_served(effect: &Effect, view: &View) -> bool {
 /// Returns true if one of the next effects changes the deadline of a key that was alive at their origins. The key must not expire
 /// before that effect, although its present deadline may have passed.
 fn is_extended<'a>(next: impl Iterator<Item = &'a (Effect, Option<Ending>)>) -> bool {
-    let ends =
-        |effect: &&Effect| effect.head.probe == ABSENT || matches!(effect.head.kind, Kind::Deadline | Kind::Overwrite);
+    let ends = |effect: &&Effect| effect.head.probe == ABSENT || effect.changes_deadline();
     next.map(|(effect, _)| effect)
         .filter(|effect| effect.head.kind != Kind::FieldProbe)
         .find(ends)

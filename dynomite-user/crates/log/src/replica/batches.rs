@@ -307,6 +307,7 @@ impl Replica {
         /// Longer replies are not repeated in a decision.
         const REPLIES_BYTES_MAX: usize = 16 << 10;
         cx.counts.entries_made += 1;
+        self.check_own_sources(flight, &effects, cx);
         if self.wants_keys() {
             Effects::of(&effects).for_each(|effect| self.dirty.on_replacement(&effect, &mut cx.out.records));
         }

@@ -151,7 +151,8 @@ impl Replica {
             _ => collection_of(effect) == collection && effect.head.probe != ABSENT,
         };
         self.phase.is_whole()
-            && self.dirty.get(&image.key).is_none_or(DirtyKey::is_partial)
+            && (self.dirty.trouble(&image.key).is_none()
+                || self.dirty.get(&image.key).is_some_and(DirtyKey::is_partial))
             && is_alive(image)
             && missing.iter().all(|(_, effect)| is_plain(effect) && is_alive(effect))
     }

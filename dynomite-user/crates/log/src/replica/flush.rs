@@ -4,6 +4,7 @@
 //! Each step deletes keys, which is harmless because the flush is in the log. So the origin logs a client's flush first, and
 //! then applies it as the other replicas do. A flush within a transaction deletes all listed keys at once.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -39,6 +40,8 @@ pub struct Listing {
     /// `None`: the list is complete. It is true only for the next batch.
     cursor: Option<Bytes>,
     keys: Vec<Bytes>,
+    /// The list leaves out the keys that later effects have computed.
+    spared: BTreeSet<Bytes>,
 }
 
 impl Listing {
@@ -107,7 +110,8 @@ impl Replica {
         // A script may have written keys that it has not declared.
         let is_ready = flight.listed.is_some() && flight.scripts.is_none();
         if !is_ready {
-            self.listing = Some(Listing { entry: None, doomed: Vec::new(), cursor: Some(START), keys: Vec::new() });
+            let (doomed, keys, spared) = Default::default();
+            self.listing = Some(Listing { entry: None, doomed, cursor: Some(START), keys, spared });
         }
         is_ready
     }
@@ -123,7 +127,9 @@ impl Replica {
         let counts = |flush: &crate::effect::Effect| self.window.flushed(flush) <= entry.stamp();
         let databases = flushes().filter(counts).map(|flush| flush.database);
         let doomed = databases.filter(|one| !self.is_flushed_later(entry, *one) && !self.doubts_flush(entry)).collect();
-        self.listing = Some(Listing { entry: Some(entry.clone()), doomed, cursor: Some(START), keys: Vec::new() });
+        let spared = self.derived_after(entry, &self.reached(&flight.applied), |_| true, view);
+        self.listing =
+            Some(Listing { entry: Some(entry.clone()), doomed, cursor: Some(START), keys: Vec::new(), spared });
         true
     }
 
@@ -251,7 +257,7 @@ impl Replica {
             };
             listing.doomed.contains(&database) || listing.entry.as_ref().is_none_or(flushes)
         };
-        keys.retain(|key| view.holds(key) && is_flushed(key));
+        keys.retain(|key| view.holds(key) && is_flushed(key) && !listing.spared.contains(key));
         listing.keys.append(&mut keys);
         listing.cursor = Some(cursor).filter(|cursor| *cursor != START);
     }

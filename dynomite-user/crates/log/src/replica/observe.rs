@@ -8,8 +8,9 @@ use super::Replica;
 use crate::batch::{Batch, Frames};
 use crate::context::Context;
 use crate::effect::forms::{After, Execution, Form, is_repeated_change, write_value};
-use crate::effect::{ABSENT, Head, Kind, UNPROBED, Value, consumers, fields, integer, misses};
+use crate::effect::{ABSENT, Head, Kind, UNPROBED, Value, consumers, derived, fields, integer, misses};
 use crate::message::Trouble;
+use crate::version::Version;
 use crate::view::View;
 
 /// Adds the two commands that read the deadline and the value of a key.
@@ -24,13 +25,14 @@ pub struct Observed {
     form: Form,
     is_resp3: bool,
     has_fields: bool,
+    has_sources: bool,
 }
 
 #[inline]
 pub fn plan_command(request: &Request<'_>, form: Form, is_resp3: bool, batch: &mut Batch, view: &View) -> Observed {
     if form.is_unobserved(request) && !is_resp3 {
         batch.push(request.frame);
-        return Observed { form, is_resp3, has_fields: false };
+        return Observed { form, is_resp3, has_fields: false, has_sources: false };
     }
     let (key, fields) = (request.key.unwrap_or_default(), fields::observed(form, request));
     let count_consumers =
@@ -38,6 +40,9 @@ pub fn plan_command(request: &Request<'_>, form: Form, is_resp3: bool, batch: &m
     if form.probes() {
         request.keys().for_each(|key| batch.push_words(&[b"PEXPIRETIME", key]));
     }
+    let may_derive = matches!(form, Form::Result(_) | Form::Rename) && view.version >= Version::HISTORIES;
+    let sources = if may_derive { derived::sources(request) } else { SmallVec::new() };
+    sources.iter().for_each(|key| batch.push_words(&[b"PEXPIRETIME", key]));
     if form == Form::Changes {
         request.keys().for_each(|key| push_dump(key, batch));
     }
@@ -69,9 +74,13 @@ pub fn plan_command(request: &Request<'_>, form: Form, is_resp3: bool, batch: &m
         After::Nothing if form.names_consumer() => count_consumers(batch),
         After::Nothing => {}
         After::Deadline(key) => batch.push_words(&[b"PEXPIRETIME", key]),
-        After::Value(key) => push_dump(key, batch),
+        After::Value(key) if sources.is_empty() => push_dump(key, batch),
+        After::Value(key) => {
+            batch.push_words(&[b"PEXPIRETIME", key]);
+            batch.push_result(key, &sources);
+        }
     }
-    Observed { form, is_resp3, has_fields: !fields.is_empty() }
+    Observed { form, is_resp3, has_fields: !fields.is_empty(), has_sources: !sources.is_empty() }
 }
 
 fn take_reply<'a>(replies: &mut Frames<'a>, is_resp3: bool) -> &'a [u8] {
@@ -83,7 +92,7 @@ impl Replica {
     pub(super) fn complete_command<'a>(
         &mut self,
         (request, database): (&Request<'_>, Database),
-        Observed { form, is_resp3, has_fields }: Observed,
+        Observed { form, is_resp3, has_fields, has_sources }: Observed,
         replies: &mut Frames<'a>,
         effects: &mut Vec<u8>,
         cx: &mut Context,
@@ -102,6 +111,9 @@ impl Replica {
         for key in form.probes().then(|| request.keys()).into_iter().flatten() {
             let probe = integer(replies.take_one()).filter(|_| self.dirty.on_own_write(&database.name(key), cx.now));
             probes.push((key, probe.unwrap_or(UNPROBED)));
+        }
+        for key in has_sources.then(|| derived::sources(request)).into_iter().flatten() {
+            probes.push((key, integer(replies.take_one()).unwrap_or(UNPROBED)));
         }
         let take_numbers = |replies: &mut Frames<'_>, has_fields: bool| match has_fields {
             true => Value::of(replies.take_one()).integers(),

@@ -94,6 +94,7 @@ impl Replica {
             libraries: Default::default(),
             listing: Default::default(),
             copying: Default::default(),
+            overtaken: Default::default(),
             image_rate: Default::default(),
             questions: Default::default(),
             eviction: Default::default(),
@@ -296,6 +297,7 @@ impl Replica {
             match effect.head.kind {
                 Kind::Message => {}
                 Kind::Overwrite | Kind::Flush => self.dirty.on_replacement(&effect, &mut cx.out.records),
+                Kind::Derived => self.mark_dirty(&effect.key, Trouble::Lacks, cx),
                 _ => self.mark_dirty(&effect.key, Trouble::Unchecked, cx),
             }
             if let Some(deadline) = effect.extension() {

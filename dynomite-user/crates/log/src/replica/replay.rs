@@ -49,7 +49,11 @@ impl Replica {
         let replacements = self.replay.replacements.get_or_insert_with(|| {
             let mut all = Replacements::new();
             for later in self.store.beyond(&self.applied).filter(|_| Rule::Replay.holds()) {
-                for change in later.effects().filter(|change| change.head.kind == Kind::Deadline) {
+                // The key is needed as a source, too. `end_source` gives it its deadline back.
+                let is_own = later.shard == view.tokens.id();
+                let needs_key =
+                    |one: &Effect| one.head.kind == Kind::Deadline || one.head.kind == Kind::Source && is_own;
+                for change in later.effects().with_sources().filter(needs_key) {
                     let place = (later.clone(), change.command.as_ptr().addr());
                     all.extend(u64::try_from(change.head.probe).ok().map(|found| ((change.key, found), place)));
                 }

@@ -11,6 +11,7 @@ use crate::batch::Batch;
 use crate::call::Call;
 use crate::context::Context;
 use crate::recorder::{self, owners};
+use crate::version::Version;
 use crate::view::View;
 
 impl Replica {
@@ -23,11 +24,13 @@ impl Replica {
         view: &View,
     ) -> Vec<Vec<u8>> {
         let (mut words, datacenters, command) = (Vec::new(), view.ring.datacenters(), request.command);
-        if let Some(rule) = owners::rule(view)
-            && (command.script != ScriptUse::Function
-                || self.libraries.records(request.argument(1).unwrap_or_default()))
-        {
+        let has_recorder =
+            || command.script != ScriptUse::Function || self.libraries.records(request.argument(1).unwrap_or_default());
+        if let Some(rule) = owners::rule(view).filter(|_| has_recorder()) {
             words.extend([rule, owners::OWNERS.into()]);
+        }
+        if view.version < Version::HISTORIES && has_recorder() {
+            words.push(recorder::DUMPS.into());
         }
         if datacenters > 1 && (command.script != ScriptUse::Function || self.libraries.may_add_entries()) {
             words.extend([format!("{}/{datacenters}", view.members.datacenter).into(), recorder::DATACENTER.into()]);

@@ -28,6 +28,12 @@ pub enum Step {
         /// The deadline that the effect sets, if it changes nothing else.
         extension: Option<u64>,
     },
+    /// The probe of a key from which the next effect computes `destination`.
+    Source {
+        key: Bytes,
+        there: i64,
+        destination: Bytes,
+    },
     Effect {
         key: Bytes,
         is_concurrent: bool,
@@ -103,6 +109,11 @@ impl Replica {
                     let reply = reply.strip_prefix(b"*1\r\n").unwrap_or(reply);
                     self.on_probe(key, (integer(reply).unwrap_or(UNPROBED), *there), *setting, *extension, cx);
                 }
+                Step::Source { key, there, destination } => {
+                    self.on_source(key, (integer(reply).unwrap_or(UNPROBED), *there), destination, cx);
+                }
+                // The probe has shown that the source of this RENAME has expired or was evicted.
+                Step::Effect { key, .. } if reply.starts_with(b"-ERR no such key") && self.dirty.is_wanted(key) => {}
                 // No conflict makes an overwrite fail.
                 Step::Restored { key, .. } | Step::Effect { key, overwrites: true, .. } if is_error => {
                     self.copying.on_refused(cx.now);
