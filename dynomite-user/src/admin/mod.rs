@@ -58,6 +58,8 @@ pub trait Ring: Send + Sync {
     fn token(&self, key: &[u8]) -> Token;
     /// Returns the version and features of a node, if they are known from gossip.
     fn release(&self, peer: PeerId) -> Option<Release>;
+    /// Makes this node a member again after its removal. Blocks. The error says why it stays as it is.
+    fn readmit(&self) -> Result<(), String>;
 }
 
 /// Keeps replicas equal, which the daemon implements.

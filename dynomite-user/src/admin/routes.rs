@@ -276,6 +276,14 @@ pub static ROUTES: &[HttpRoute] = &[
         "remove an unreachable member, or several with commas between them; their neighbours get their ranges",
         v1::remove,
     ),
+    HttpRoute {
+        path: "/v1/readmit",
+        effect: Effect::Change,
+        is_private: false,
+        parameters: &[],
+        help: "add this node again after its removal; it must have started with an empty datastore",
+        handler: Handler::Later(v1::readmit),
+    },
     change(
         "/v1/cleanup",
         &[optional("mode", "safe|force")],

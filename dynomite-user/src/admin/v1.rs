@@ -400,6 +400,15 @@ pub fn remove(admin: &Admin, request: &HttpRequest) -> Handled {
     done(json!({ "removed": true, "next": "remove it from dyn_seeds and from the list of seeds" }))
 }
 
+pub fn readmit(admin: Arc<Admin>, _: HttpRequest) -> Awaited {
+    Box::pin(async move {
+        let ring = admin.ring.clone().ok_or_else(|| AccessDenial::Impossible("this node has no ring".to_owned()))?;
+        let lifted = tokio::task::spawn_blocking(move || ring.readmit()).await;
+        lifted.unwrap_or_else(|error| Err(error.to_string())).map_err(AccessDenial::Impossible)?;
+        done(json!({ "readmitted": true, "next": "run `dynomite admin check --wait`" }))
+    })
+}
+
 pub fn relocate(admin: &Admin, request: &HttpRequest) -> Handled {
     members(admin)?.relocate(required(request, "tokens")?).map_err(AccessDenial::Impossible)?;
     moved(admin)

@@ -12,7 +12,8 @@ use super::parse::variables::{self, LITERAL_TAG};
 use super::parse::{self, Scalar, YamlEntry, YamlNode};
 use super::problem::Problem;
 use super::{
-    Config, GuardMode, HotKeysMode, LoadedConfig, Replication, Xdp, encryption, nodes, secrets, settings, users,
+    Config, GuardMode, HotKeysMode, INSTALLATION, LoadedConfig, Replication, Xdp, encryption, nodes, secrets, settings,
+    users,
 };
 
 /// Options for which `null` is refused, because releases have read it as a text. Leaving one of these unset instead would
@@ -43,7 +44,9 @@ fn examine_with(mut checker: Checker, text: &str) -> (LoadedConfig, Vec<Problem>
         checker.problems.push(Problem::of_file("there is no pool: a name, then its keys".to_owned()));
     }
     checker.problems.sort_by_key(|problem| problem.line.unwrap_or(usize::MAX));
-    let config = config.unwrap_or_else(|| Config::blank(""));
+    let mut config = config.unwrap_or_else(|| Config::blank(""));
+    config.installation =
+        text.lines().find_map(|line| Some(line.trim_start().strip_prefix(INSTALLATION)?.trim().to_owned()));
     let texts = parsed.root.first().map(|pool| settings::texts(&pool.node)).unwrap_or_default();
     let overridden = BTreeMap::new();
     (LoadedConfig { config, warnings: checker.warnings, given: checker.lines, texts, overridden }, checker.problems)

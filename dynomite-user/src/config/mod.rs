@@ -40,6 +40,9 @@ pub use value::{
     Replication, Secure, StatsLegacy, Xdp,
 };
 
+/// Begins the line by which `init` names each file that it writes. It is a comment, so that earlier releases read the file.
+pub const INSTALLATION: &str = "# installation ";
+
 /// The configuration of one node (a pool). The fields have the names of the options, which `options` describes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
@@ -97,6 +100,8 @@ pub struct Config {
     pub datacenter: String,
     pub rack: String,
     pub cluster_name: Option<String>,
+    /// The text behind `INSTALLATION` in the file.
+    pub installation: Option<String>,
     /// The last one in the text comes first.
     pub tokens: Vec<Token>,
     /// After a move `tokens` are the present ones, and this configured one still names the state files.
@@ -278,6 +283,7 @@ impl Config {
             datacenter: String::new(),
             rack: String::new(),
             cluster_name: None,
+            installation: None,
             tokens: Vec::new(),
             file_token: None,
             seeds: Vec::new(),

@@ -82,6 +82,8 @@ pub struct Cluster {
     pub predecessors: Arc<PredecessorLinks>,
     /// False: this process replaces one that served until now.
     pub was_away: bool,
+    /// The node's files showed at its start that it has been a member.
+    pub was_member: bool,
     pub clock: Clock,
 }
 
@@ -102,6 +104,8 @@ pub struct ClusterChannels {
     callers: Mutex<BTreeSet<IpAddr>>,
     unconfirmed: AtomicUsize,
     reports: Mutex<MemberReports>,
+    /// `None` until the datastore has answered. The lock is held while the node lifts its removal.
+    found_at_start: Mutex<Option<removals::FoundAtStart>>,
     /// The number of the call that no worker has given to the log's writer, and the thread that waits for it.
     pub(super) own_call: Mutex<Option<(u64, std::sync::mpsc::Sender<dynomite_log::call::Outcome>)>>,
     /// The limits of the log after a reload.
@@ -465,6 +469,10 @@ impl Ring for Cluster {
 
     fn token(&self, key: &[u8]) -> Token {
         self.config.partitioner.token(Database::of_name(key).1)
+    }
+
+    fn readmit(&self) -> Result<(), String> {
+        self.lift_removal().map_err(|why| why.to_string())
     }
 }
 

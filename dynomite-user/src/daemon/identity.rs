@@ -1,6 +1,6 @@
 //! Gives `state::identity` the node's configuration, and keeps its `ClusterId` in a file.
 //! Owns: that file. Its second line says since when the node has had its configuration, so that a restart does not
-//! make it lose a tie (`identity::refusals`).
+//! make it lose a tie (`identity::refusals`). A third line has `Config::installation`.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -20,6 +20,13 @@ const PREFIX: &str = "identity";
 /// Returns true if the node has been a member of a cluster, as far as its files show.
 pub fn is_saved(config: &Config) -> bool {
     state_file::path_of_rack(config, PREFIX).is_some_and(|path| path.exists())
+}
+
+/// Returns true if the node has been a member, and `init` has not written its configuration anew since then.
+pub fn is_former_member(config: &Config) -> bool {
+    let saved = state_file::path_of_rack(config, PREFIX).map_or(Ok(None), |path| state_file::load(&path, |_| false));
+    let is_same = |text: String| config.installation.as_deref().is_none_or(|name| text.lines().nth(2) == Some(name));
+    saved.map_or(true, |saved| saved.is_some_and(is_same))
 }
 
 /// Returns the verifier of a node that starts.
@@ -73,11 +80,12 @@ pub async fn keep_saved(config: Config, verifier: Arc<Verifier>) {
     verifier.listen(move || notify.notify_one());
     let profile = verifier.profile();
     let since = format!("{} {}", fingerprint(&config, &profile), profile.started);
+    let installation: String = config.installation.iter().flat_map(|name| [name, "\n"]).collect();
     let mut has_failed = false;
     loop {
         let (cluster_id, file) = (verifier.cluster_id(), path.clone());
         if !cluster_id.is_new() {
-            let text = format!("{cluster_id}\n{since}\n");
+            let text = format!("{cluster_id}\n{since}\n{installation}");
             let save = move || state_file::save(&file, &text);
             let Ok(saved) = tokio::task::spawn_blocking(save).await else { return };
             if let (Err(error), false) = (&saved, has_failed) {

@@ -277,6 +277,7 @@ pub fn start_workers(
         moves: seeds.moves.clone(),
         predecessors: parts.predecessors.clone(),
         was_away: takeover.is_none(),
+        was_member: identity::is_former_member(config),
         clock: parts.clock,
     });
     change_reports::follow(cluster.clone()).context("cannot start a thread")?;

@@ -186,6 +186,7 @@ fn node_files(
     let directory = root.join(&node.host);
     ensure!(!directory.exists(), "{} exists: move it away first", directory.display());
     let configuration = plan.configuration(node, after, &directory);
+    let configuration = format!("{}{}\n{configuration}", config::INSTALLATION, random_hex::<8>()?);
     let joined = |problems: Vec<config::Problem>| {
         anyhow::Error::msg(problems.into_iter().map(|problem| problem.text).collect::<Vec<_>>().join("; "))
     };

@@ -48,7 +48,28 @@ fn add_again(members: &mut [Member]) {
         node.kill();
         assert_eq!(datastore.as_ref().expect("it has one").client().ask("FLUSHALL"), Value::ok());
     }
-    members.iter_mut().for_each(|member| member.node.launch());
+    members.iter_mut().for_each(|member| member.node.restart());
+    members.iter().for_each(|member| readmit(&member.node));
+}
+
+/// The node must have stayed outside until then.
+fn readmit(node: &Node) {
+    until("the node asks for the command", || node.get("/readyz").contains(REMOVED) && node.log().contains("readmit"));
+    until("the node takes the command", || node.post("/v1/readmit").contains("readmitted"));
+}
+
+/// Removes the last member, which is dead, and empties its datastore.
+fn lose_last(cluster: &mut Cluster) {
+    cluster.members[2].node.kill();
+    cluster.members[2].datastore.as_mut().expect("it has one").restart();
+    remove(&cluster.members[0].node, &cluster.members[2..]);
+    until("the other member follows", || members(&cluster.members[1].node) == 2);
+}
+
+fn until_filled(cluster: &Cluster, value: &str) {
+    cluster.until_connected();
+    until("the node has the keys", || cluster.datastores()[2].ask("GET k49").text() == value);
+    assert_has(&cluster.members[2].node, value);
 }
 
 fn check_removed_majority(replication: &str) {
@@ -110,6 +131,8 @@ fn a_dead_node_returns_only_with_an_empty_datastore() {
             until_refused(&cluster.members[2].node);
             let (code, text, _) = admin(hosts[2], "check");
             assert!(code == Some(1) && text.contains(REMOVED) && text.contains("FLUSHALL"), "{text}");
+            let (code, _, error) = admin(hosts[2], "readmit");
+            assert!(code == Some(1) && error.contains("empty datastore"), "{error}");
             until("the members are healthy, and name the node", || {
                 let (code, text, _) = admin(hosts[0], "check");
                 code == Some(0) && text.contains("was removed from the cluster, and still runs")
@@ -121,6 +144,49 @@ fn a_dead_node_returns_only_with_an_empty_datastore() {
         cluster.until_equal();
         assert_has(&cluster.members[2].node, value);
     }
+}
+
+#[test]
+fn a_removed_host_whose_datastore_saves_nothing_stays_outside_when_it_restarts() {
+    let directory = tempfile::tempdir().unwrap();
+    let without_files = at_quorum(Shape::redis(1, 3, 1)).line("enable_gossip: true").line("fill_empty_datastore: true");
+    for shape in [three_racks("log", &directory), without_files] {
+        let Some(mut cluster) = Cluster::start(shape) else { return };
+        set_keys(&cluster.members[0].node, "v");
+        assert!(cluster.members[2].node.post("/v1/readmit").contains("no removal"));
+        lose_last(&mut cluster);
+        for _ in 0..2 {
+            cluster.members[2].node.restart();
+            until_refused(&cluster.members[2].node);
+            let (code, text, _) = admin(cluster.members[2].place.host, "check");
+            assert!(code == Some(1) && text.contains("`dynomite admin readmit`"), "{text}");
+            assert_eq!(members(&cluster.members[0].node), 2);
+        }
+        readmit(&cluster.members[2].node);
+        until_filled(&cluster, "v");
+    }
+}
+
+#[test]
+fn a_new_installation_takes_the_place_of_a_removed_one_by_itself() {
+    let [directory, empty] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let Some(mut cluster) = Cluster::start(three_racks("log", &directory)) else { return };
+    set_keys(&cluster.members[0].node, "v");
+    lose_last(&mut cluster);
+    let lines = &mut cluster.members[2].node.settings.lines;
+    lines.retain(|line| !line.starts_with("hints_directory"));
+    lines.push(format!("hints_directory: {}", empty.path().display()));
+    cluster.members[2].node.restart();
+    until_filled(&cluster, "v");
+
+    // `init` writes such a comment, and the host keeps its directory.
+    lose_last(&mut cluster);
+    cluster.members[2].node.settings.lines.push("# installation 2".into());
+    cluster.members[2].node.restart();
+    until_filled(&cluster, "v");
+    lose_last(&mut cluster);
+    cluster.members[2].node.restart();
+    until_refused(&cluster.members[2].node);
 }
 
 #[test]

@@ -67,6 +67,8 @@ fn init_keeps_what_it_has_written_and_writes_nothing_after_an_error() {
     init("--remove b", 0);
     assert_eq!(read("a/seeds"), "a:8101:r1:d:0\nc:8101:r1:d:2147483648\ne:8101:r2:d:2147483648\n");
     assert_eq!((read("a/dynomite.yml"), read("e/password")), ("edited".to_owned(), read("a/password")));
+    let installations = ["c", "e"].map(|host| read(&format!("{host}/dynomite.yml")).lines().next().unwrap().to_owned());
+    assert!(installations[0].starts_with("# installation ") && installations[0] != installations[1]);
 }
 
 #[test]

@@ -18,7 +18,8 @@ pub const RING_UNKNOWN: &str = "the node does not know the ring yet";
 pub const MODE_UNKNOWN: &str = "the node does not know yet how the cluster replicates";
 pub const EXCLUDED: &str = "the cluster refuses this node";
 pub const REMOVED: &str = "an operator has removed this node from the cluster";
-pub const HOW_TO_ADD: &str = "stop it, or add it again: stop it, run FLUSHALL in its datastore, and start it";
+pub const HOW_TO_ADD: &str = "stop it, or add it again: stop it, run FLUSHALL in its datastore, start it, and run \
+                              `dynomite admin readmit` there";
 
 #[derive(Default)]
 pub struct Fence {

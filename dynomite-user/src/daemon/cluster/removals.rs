@@ -1,14 +1,15 @@
 //! Lets removals take effect: other removed nodes leave the ring, and this node serves nothing while it is removed.
 //! Owns: when a removed node counts as added again. `state::identity` has the list, and refuses the links.
 //!
-//! An operator adds a node by starting it with an empty datastore. The node then lifts its own removal. Its former log may
-//! have decisions that contradict those of the cluster, so the node deletes that log before the writer opens it.
+//! A node with an empty datastore lifts its own removal, either by `admin readmit` or because it is a new installation. An empty
+//! datastore alone proves nothing, since it may save no keys. A former log may have decisions that contradict those of the
+//! cluster, so the node deletes that log before the writer opens it.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
-use dynomite_base::Moment;
+use dynomite_base::{Moment, lock};
 use dynomite_cluster::Membership;
 use dynomite_mode::ModeEnvironment as _;
 use dynomite_replication::Environment as _;
@@ -24,6 +25,34 @@ use crate::daemon::removals_file;
 /// A node waits so long for the members to tell it of its removal, or to answer after it has lifted that.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 const DATASTORE_RETRY: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy)]
+pub struct FoundAtStart {
+    was_empty: bool,
+    had_log_files: bool,
+}
+
+/// The reason why a node does not lift its removal.
+pub enum Obstacle {
+    NotRemoved,
+    /// A later attempt may succeed.
+    DatastoreAway,
+    HasKeys,
+    HasServed,
+    Files(io::Error),
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Obstacle::NotRemoved => f.write_str("this node knows of no removal of itself"),
+            Obstacle::DatastoreAway => f.write_str("its datastore does not answer"),
+            Obstacle::HasKeys => write!(f, "it has not started with an empty datastore, or has keys now; {HOW_TO_ADD}"),
+            Obstacle::HasServed => write!(f, "it has served since its start; {HOW_TO_ADD}"),
+            Obstacle::Files(error) => write!(f, "it cannot delete its former log: {error}"),
+        }
+    }
+}
 
 /// The part of the task that follows the members.
 pub struct RemovalFollower {
@@ -81,27 +110,24 @@ impl RemovalFollower {
     }
 }
 
-/// Lifts the removal of this node if it has started as a new one, and says otherwise why it serves nothing.
+/// Lifts the removal of this node if it is a new installation, and says otherwise why it serves nothing.
 async fn readmit_if_new(cluster: Arc<Cluster>, had_log_files: bool) {
-    let (fence, verifier) = (&cluster.control.fence, &cluster.control.members.verifier);
+    let fence = &cluster.control.fence;
     let changes = cluster.notified_of(|change| matches!(change, Change::Fence));
     // A replaced process has had the datastore and the log.
-    let was_empty = cluster.was_away && cluster.inbox.is_some() && await_is_empty(&cluster, true).await;
+    let may_be_empty = cluster.was_away && cluster.inbox.is_some();
+    let was_empty =
+        may_be_empty && repeat(&cluster, |cluster| cluster.is_datastore_empty(true).ok()).await == Some(true);
+    *lock(&cluster.news.found_at_start) = Some(FoundAtStart { was_empty, had_log_files });
     loop {
         while !fence.is_removed() {
             changes.notified().await;
         }
-        let is_empty = was_empty && await_is_empty(&cluster, false).await;
-        // Once the ring is known, the writer has the former log, or the node may have served as a member.
-        let is_new = is_empty && (!fence.knows_ring() || !had_log_files && !verifier.was_removed_while_running());
-        match is_new.then(|| cluster.forget_former_member(had_log_files)) {
-            Some(Ok(())) => {
-                tracing::info!("this node was removed, and joins as a new one because its datastore is empty");
-                verifier.take_place(cluster.topology().own());
-                fence.set_removed(false);
-                continue;
-            }
-            Some(Err(error)) => tracing::error!("{REMOVED}, and cannot delete its former log: {error}"),
+        let lift =
+            |cluster: &Cluster| Some(cluster.lift_removal()).filter(|one| !matches!(one, Err(Obstacle::DatastoreAway)));
+        match if cluster.is_new_installation() { repeat(&cluster, lift).await } else { None } {
+            Some(Ok(()) | Err(Obstacle::NotRemoved)) => continue,
+            Some(Err(why)) => tracing::error!("{REMOVED}, so it serves no keys: {why}"),
             None => tracing::error!("{REMOVED}, so it serves no keys; {HOW_TO_ADD}"),
         }
         while fence.is_removed() {
@@ -111,18 +137,49 @@ async fn readmit_if_new(cluster: Arc<Cluster>, had_log_files: bool) {
     }
 }
 
-async fn await_is_empty(cluster: &Arc<Cluster>, counts_marker: bool) -> bool {
+/// Repeats a step that blocks until it has a result. `None`: the node stops.
+async fn repeat<T: Send + 'static>(cluster: &Arc<Cluster>, step: fn(&Cluster) -> Option<T>) -> Option<T> {
     loop {
         let cluster = cluster.clone();
-        match tokio::task::spawn_blocking(move || cluster.is_datastore_empty(counts_marker)).await {
-            Ok(Ok(is_empty)) => return is_empty,
-            Ok(Err(_)) => tokio::time::sleep(DATASTORE_RETRY).await,
-            Err(_) => return false,
+        match tokio::task::spawn_blocking(move || step(&cluster)).await.ok()? {
+            Some(result) => return Some(result),
+            None => tokio::time::sleep(DATASTORE_RETRY).await,
         }
     }
 }
 
 impl Cluster {
+    /// Returns false if this node may be the removed one after a restart. Without files only its address can tell.
+    fn is_new_installation(&self) -> bool {
+        let verifier = &self.control.members.verifier;
+        match verifier.profile().has_directory {
+            true => !self.was_member,
+            false => !verifier.has_removed_address(self.topology().own()),
+        }
+    }
+
+    /// Makes this node a new member at its place. Blocks.
+    pub(super) fn lift_removal(&self) -> Result<(), Obstacle> {
+        let (fence, verifier) = (&self.control.fence, &self.control.members.verifier);
+        let found = lock(&self.news.found_at_start);
+        if !fence.is_removed() {
+            return Err(Obstacle::NotRemoved);
+        }
+        let FoundAtStart { was_empty, had_log_files } = found.ok_or(Obstacle::DatastoreAway)?;
+        if !was_empty || !self.is_datastore_empty(false).map_err(|_| Obstacle::DatastoreAway)? {
+            return Err(Obstacle::HasKeys);
+        }
+        // Once the ring is known, the writer has the former log, or the node may have served as a member.
+        if fence.knows_ring() && (had_log_files || verifier.was_removed_while_running()) {
+            return Err(Obstacle::HasServed);
+        }
+        self.forget_former_member(had_log_files).map_err(Obstacle::Files)?;
+        tracing::info!("this node has the place of a removed one, and joins as a new member");
+        verifier.take_place(self.topology().own());
+        fence.set_removed(false);
+        Ok(())
+    }
+
     /// A memcached, and a Redis that hides its size, count as empty. Such a node could otherwise never be added again.
     fn is_datastore_empty(&self, counts_marker: bool) -> io::Result<bool> {
         if !self.settings.has_redis {

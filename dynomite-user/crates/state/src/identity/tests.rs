@@ -240,6 +240,8 @@ fn a_successor_at_another_address_does_not_let_the_removed_node_in() {
     let successor = start("x=d/s:1 a=d/r:1", name);
     remove(&a, &b);
     assert_eq!(call(&successor, &a), Err(MismatchKind::Removed));
+    assert!(call(&b, &a).is_err());
+    assert_eq!([&b, &successor].map(|one| one.verifier.has_removed_address(one.topology.own())), [true, false]);
     successor.verifier.take_place(successor.topology.own());
     assert_eq!([call(&a, &successor), call(&b, &a)], [Ok(()), Err(MismatchKind::Removed)]);
     for (saved_by, verdict) in [(&a, Err(MismatchKind::Removed)), (&successor, Ok(()))] {
