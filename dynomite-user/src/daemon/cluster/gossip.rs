@@ -1,11 +1,13 @@
 //! Exchanges gossip with other nodes, over connections of its own to their peer ports.
 //! Owns: which exchanges are in progress. `cluster::gossip` says how an exchange goes and what is believed.
+//! This file begins the exchanges, `answers` takes their results, and `received` takes what other nodes send by themselves.
 
-use dynomite_replication::ClusterEnvironment as _;
+mod answers;
 mod discovery;
 mod exchange;
 mod greeting;
 mod newcomers;
+mod received;
 mod removed;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,17 +17,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_base::{Clock, Moment, Stat, lock};
-use dynomite_cluster::gossip::text::{parse, write};
+use dynomite_base::{Clock, Moment, Stat};
+use dynomite_cluster::gossip::text::write;
 use dynomite_cluster::membership::entry;
 use dynomite_cluster::{
-    Announcement, ClaimRefusal, Discovery, Gaining, GossipEntry, GossipFormat, MemberList, Membership, Newcomers,
-    RingKnowledge, Round, Rounds,
+    Discovery, Gaining, GossipEntry, GossipFormat, MemberList, Membership, Newcomers, RingKnowledge, Round, Rounds,
 };
 use dynomite_protocol::peer::{Message, encode};
 use dynomite_replication::ranges::is_at as is_at_place;
 use dynomite_ring::{Node, NodeState, PeerId};
-use dynomite_state::{GossipKind, Handshake, LinkPurpose, ReceivedGossip};
+use dynomite_state::{Handshake, LinkPurpose};
 use tokio::task::JoinSet;
 
 use self::exchange::{GossipRequest, talk};
@@ -310,180 +311,6 @@ impl Gossip {
             }
         });
         own.iter().cloned().chain(addressed).collect()
-    }
-
-    pub fn on_exchanged(&mut self, exchanged: Exchanged, membership: &mut Membership) -> Option<Vec<ClaimRefusal>> {
-        let Exchanged { address, contact, answer, was_removed } = exchanged;
-        self.asked.remove(&address);
-        self.introduced -= usize::from(matches!(contact, GossipTarget::Introduced(..)));
-        self.claimed -= usize::from(matches!(contact, GossipTarget::Claimed(_)));
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(error) => {
-                tracing::debug!("gossip with {}:{}: {error}", address.0, address.1);
-                self.cluster.stats.bump(Stat::gossip_failures);
-                lock(self.cluster.reports()).forget(&address);
-                let GossipTarget::Claimed(node) = contact else { return None };
-                return Some(membership.on_claim_failed(&node, epoch_seconds(), &*self.cluster));
-            }
-        };
-        if self.stays_removed(&contact, &answer, was_removed) {
-            return None;
-        }
-        match answer.as_deref() {
-            Some(table) if self.holds_back(table, membership) => return None,
-            Some(table) if !matches!(contact, GossipTarget::Introduced(..)) => {
-                self.note_table(&address, table, membership);
-            }
-            _ => {}
-        }
-        let sender = answer.as_ref().and_then(|table| table.first()).cloned();
-        // In the only rack, old tokens from its file would give it a range without the keys. It calls again when it knows its place.
-        if sender.as_ref().is_some_and(|sender| sender.knowledge == RingKnowledge::Starting)
-            && self.knowledge == RingKnowledge::Known
-            && self.cluster.can_transfer(membership.topology())
-        {
-            let GossipTarget::Claimed(node) = contact else { return None };
-            return Some(membership.on_claim_failed(&node, epoch_seconds(), &*self.cluster));
-        }
-        if self.knowledge == RingKnowledge::Starting {
-            self.note_answer(&address, sender.as_ref().map(|sender| sender.knowledge), membership);
-        }
-        let refusals = self.on_answer(&address, contact, answer, membership);
-        if let Some(sender) = sender.filter(|_| refusals.is_some()) {
-            let holder = |token| membership.topology().holder(&sender.datacenter, &sender.rack, token);
-            self.discovery.on_table(sender.tokens.first().copied().and_then(holder), sender.knowledge);
-            self.first_table_at.get_or_insert(self.clock.now());
-        }
-        refusals
-    }
-
-    /// `None`: no table was believed.
-    fn on_answer(
-        &mut self,
-        address: &(String, u16),
-        contact: GossipTarget,
-        answer: MemberTable,
-        membership: &mut Membership,
-    ) -> Option<Vec<ClaimRefusal>> {
-        match (contact, answer) {
-            (GossipTarget::Claimed(node), answer) => {
-                let table = self.announcements(answer.unwrap_or_default(), true);
-                Some(membership.on_claim_answered(&node, table, epoch_seconds(), &*self.cluster))
-            }
-            (GossipTarget::Member(node), answer) => {
-                self.rounds.answered();
-                if let (Some(table), Some(peer)) = (&answer, membership.topology().find(&address.0, address.1)) {
-                    self.gaining.on_table(peer, table, membership.topology());
-                }
-                self.has_table |= answer.is_some();
-                answer.map(|entries| self.believe(&node, entries, true, membership))
-            }
-            (GossipTarget::Introduced(introduced, sender), answer) => {
-                let is_same = |entry: &GossipEntry| {
-                    let place =
-                        |entry: &GossipEntry| (entry.datacenter.clone(), entry.rack.clone(), entry.tokens.clone());
-                    place(entry) == place(&introduced)
-                        && (&entry.host, entry.port) == (&introduced.host, introduced.port)
-                };
-                let proven = match answer {
-                    Some(entries) => Some(entries).filter(|entries| entries.first().is_some_and(is_same)),
-                    // A C node says nothing, but its address was reached, and it spoke from there.
-                    None if introduced.port.is_none() && is_at(&introduced, sender) => Some(vec![introduced.clone()]),
-                    None => None,
-                };
-                match proven {
-                    Some(entries) => {
-                        let node = members::announcement(&self.cluster.config, introduced).node;
-                        Some(self.believe(&node, entries, true, membership))
-                    }
-                    None => {
-                        self.cluster.stats.bump(Stat::gossip_refused);
-                        None
-                    }
-                }
-            }
-        }
-    }
-
-    fn believe(
-        &self,
-        from: &Node,
-        entries: Vec<GossipEntry>,
-        speaks: bool,
-        membership: &mut Membership,
-    ) -> Vec<ClaimRefusal> {
-        membership.on_table(from, self.announcements(entries, speaks), epoch_seconds(), &*self.cluster)
-    }
-
-    fn member_at(&self, ip: IpAddr, membership: &Membership) -> Option<Node> {
-        let (peer, topology) = (self.cluster.peer_registry.at_address(ip)?, membership.topology());
-        topology.node(topology.find(&peer.host, peer.port)?).cloned()
-    }
-
-    /// `speaks`: the first entry is that of the node that was asked.
-    fn announcements(&self, entries: Vec<GossipEntry>, speaks: bool) -> Vec<Announcement> {
-        let announce = |(number, entry)| Announcement {
-            is_own: speaks && number == 0,
-            ..members::announcement(&self.cluster.config, entry)
-        };
-        entries.into_iter().enumerate().map(announce).collect()
-    }
-
-    /// Another node has sent something over a connection that it made.
-    pub fn on_received(&mut self, received: ReceivedGossip, membership: &mut Membership) -> Option<Vec<ClaimRefusal>> {
-        let ReceivedGossip { payload, kind, sender } = received;
-        if kind == GossipKind::Connected {
-            self.cluster.note_caller(sender?);
-            self.greet(sender?, membership);
-            return None;
-        }
-        let spelling = if kind == GossipKind::TableOfC { GossipFormat::CDynomite } else { GossipFormat::Native };
-        let (mut entries, refused) = parse(&payload, spelling);
-        self.cluster.stats.add(Stat::gossip_refused, refused as u64);
-        if let GossipKind::Introduction { has_news } = kind {
-            // Only its own entry. Whether it is true, the node at this address knows.
-            if entries.len() == 1 {
-                self.on_introduction(entries.remove(0), has_news, sender, membership);
-            }
-            return None;
-        }
-        if let (true, Some(sender)) = (entries.is_empty(), sender) {
-            // A garbled announcement.
-            self.greet(sender, membership);
-            return None;
-        }
-        if let Some(member) = sender.and_then(|sender| self.member_at(sender, membership)) {
-            let joining: Vec<Node> = (entries.iter().filter(|entry| entry.state == NodeState::Joining))
-                .filter_map(|entry| membership.topology().nodes().skip(1).find(|(_, node)| is_of(entry, node)))
-                .map(|(_, node)| node.clone())
-                .collect();
-            let refusals = self.believe(&member, entries, false, membership);
-            // A C node serves nothing until it has received gossip.
-            joining.into_iter().for_each(|node| self.ask(GossipTarget::Member(node), false, membership));
-            return Some(refusals);
-        }
-        let all = entries.len();
-        match entries.into_iter().find(|entry| is_at(entry, sender)) {
-            Some(own) => self.on_introduction(own, false, sender, membership),
-            None => self.cluster.stats.add(Stat::gossip_refused, all as u64),
-        }
-        None
-    }
-
-    fn on_introduction(&mut self, entry: GossipEntry, has_news: bool, sender: Option<IpAddr>, membership: &Membership) {
-        let port = entry.port.unwrap_or(self.cluster.config.dyn_listen.port);
-        let known = membership.topology().find(&entry.host, port);
-        match known.and_then(|id| Some((membership.topology().node(id)?, membership.record(id)))) {
-            Some((node, record)) if is_of(&entry, node) => {
-                // Two nodes that ask each other at once would do so without end.
-                if has_news || record.stamp == 0 && entry.knowledge != RingKnowledge::Starting {
-                    self.ask(GossipTarget::Member(node.clone()), false, membership);
-                }
-            }
-            _ if entry.state == NodeState::Left => {}
-            _ => self.ask(GossipTarget::Introduced(entry, sender), false, membership),
-        }
     }
 }
 
