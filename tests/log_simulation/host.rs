@@ -78,6 +78,13 @@ impl World {
         self.nodes[at].datastore.flush(database);
     }
 
+    /// Another client deletes the keys of a database one by one, or those of all for `None`.
+    #[cfg(test)]
+    pub fn delete_directly(&mut self, at: usize, database: Option<u8>) {
+        self.meter.on_loss();
+        self.nodes[at].datastore.delete_all(database);
+    }
+
     /// Evicts up to `count` random keys. Returns the names of the clients' keys among them.
     #[cfg(test)]
     pub fn evict(&mut self, at: usize, count: usize) -> Vec<String> {
@@ -110,7 +117,7 @@ impl World {
         node.datastore.evictable(millis)
     }
 
-    fn evict_where(&mut self, at: usize, is_meant: impl Fn(u8, &[u8]) -> bool) -> bool {
+    pub fn evict_where(&mut self, at: usize, is_meant: impl Fn(u8, &[u8]) -> bool) -> bool {
         let mut keys = self.evictable(at);
         keys.retain(|(database, key)| is_meant(*database, key));
         for (database, key) in &keys {

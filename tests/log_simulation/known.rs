@@ -29,7 +29,7 @@ pub struct Evidence<'a> {
 pub const KNOWN: &[Known] = &[
     Known {
         name: "flushed datastore serves until it is noticed",
-        description: "A flush is noticed after a second, and never if it leaves half of the keys, takes few, or may be an eviction.",
+        description: "A flush is noticed after a second at `dc_one`, and at every level only once the log has version 8.",
         kinds: &[Kind::Value, Kind::Differing],
         applies: |evidence| evidence.key_precedes(Fault::FlushKeys) && !evidence.is_at_rest_in_noticed_flushes(),
         example: Some((&[Feature::Flushes], &[Fault::FlushKeys], 0)),

@@ -14,6 +14,21 @@ fn write(world: &mut World, prefix: &str, count: usize, options: &str) {
     assert_eq!(ask(world, 0, 0, &lines.join(";")), "+OK\r\n".repeat(count));
 }
 
+/// Sends writes whose reply is OK, and lets no more time pass than they need.
+fn write_quickly(world: &mut World, at: usize, lines: Vec<String>) {
+    world.send(at, 0, &lines.iter().flat_map(|line| words(line)).collect::<Vec<u8>>());
+    let (mut all, started) = (String::new(), world.now);
+    while all != "+OK\r\n".repeat(lines.len()) {
+        assert!(world.now < started + 5000, "{all}");
+        world.step();
+        all += &replies(world, 0);
+    }
+}
+
+fn sets(prefix: &str, count: usize) -> Vec<String> {
+    (0..count).map(|key| format!("SET {prefix}{key} 1")).collect()
+}
+
 fn write_directly(world: &mut World, at: usize, prefix: &str, count: usize) {
     let millis = world.wall_millis(at);
     for key in 0..count {
@@ -32,12 +47,14 @@ fn shortfalls(world: &World) -> Vec<u64> {
 
 #[test]
 fn a_flushed_datastore_gets_its_keys_back() {
-    for (racks, flushed) in [(&[3][..], &[0][..]), (&[3], &[2]), (&[3], &[0, 1]), (&[2], &[1]), (&[1, 1, 1], &[1])] {
+    let cases = [(&[3][..], &[0][..]), (&[3], &[2]), (&[3], &[0, 1]), (&[2], &[1]), (&[1, 1, 1], &[1])];
+    let ways = [World::flush_datastore, World::delete_directly];
+    for ((racks, flushed), empty) in cases.into_iter().flat_map(|case| ways.map(|way| (case, way))) {
         let [right, wrong] = with_and_without(Rule::Audit, || {
             let mut world = cluster(racks, false);
             write(&mut world, "k", 40, "");
             world.run(1500);
-            flushed.iter().for_each(|at| world.flush_datastore(*at, Some(0)));
+            flushed.iter().for_each(|at| empty(&mut world, *at, Some(0)));
             world.run(4000);
             counts(&mut world)
         });
@@ -122,7 +139,7 @@ fn counts_that_differ_for_other_reasons_start_no_rebuild() {
         ("few keys", |world| {
             assert_eq!(ask(world, 0, 0, "FLUSHALL"), "+OK\r\n");
             write(world, "k", 9, "");
-            world.flush_datastore(1, Some(0));
+            world.delete_directly(1, Some(0));
         }),
     ];
     for (name, event) in events {
@@ -158,7 +175,7 @@ fn replies_after_eviction(policies: [Policy; 2], evicts_at: i64) -> String {
     assert_eq!(ask(&mut world, leader, 0, &format!("{QUORUM};SET n 100;SET lock first")), "+OK\r\n".repeat(3));
     for now in evicts_at.min(0)..3000 {
         if now == evicts_at {
-            world.flush_datastore(leader, None);
+            world.delete_directly(leader, None);
             world.nodes[leader].policy = policies[1];
         }
         if now == 0 {
@@ -229,5 +246,91 @@ fn a_flush_is_noticed_beside_a_larger_database_and_with_a_policy_that_has_evicte
         world.run(1500);
         world.flush_datastore(1, Some(0));
         assert_eq!(keys(&mut world).len(), 40 + other_keys);
+    }
+}
+
+#[test]
+fn a_flushed_leader_grants_no_held_lock_and_resets_no_counter() {
+    for (racks, keys, age) in [(3, 40, 1500), (3, 40, 0), (3, 0, 20), (2, 40, 0), (2, 0, 1500)] {
+        let [right, wrong] = with_and_without(Rule::OutsideFlush, || {
+            let mut world = cluster(&[racks], false);
+            let leader = world.leader().unwrap();
+            let first = [QUORUM, "SET n 100", "SET lock first EX 1000"].map(str::to_owned);
+            write_quickly(&mut world, leader, first.into_iter().chain(sets("k", keys)).collect());
+            world.run(age);
+            world.flush_datastore(leader, Some(0));
+            world.send(leader, 0, &[words("SETNX lock second"), words("INCR n")].concat());
+            world.run(4000);
+            (replies(&mut world, 0), counts(&mut world))
+        });
+        assert_eq!(right, (":0\r\n:101\r\n".to_owned(), vec![keys + 2; racks]), "{racks} {keys} {age}");
+        assert_eq!(wrong.0, ":1\r\n:1\r\n");
+    }
+}
+
+#[test]
+fn a_leader_stays_when_its_clients_or_deadlines_empty_a_database_or_another_one_is_flushed() {
+    type Event = fn(&mut World, usize);
+    let events: [Event; 4] = [
+        |world, at| _ = ask(world, at, 0, "FLUSHALL"),
+        |world, at| _ = ask(world, at, 0, &(0..40).fold("DEL".to_owned(), |line, key| format!("{line} k{key}"))),
+        |world, _| world.run(710),
+        |world, at| world.flush_datastore(at, Some(7)),
+    ];
+    for (number, event) in events.into_iter().enumerate() {
+        let mut world = cluster(&[3], false);
+        world.run(1500);
+        let leader = world.leader().unwrap();
+        ask(&mut world, leader, 0, QUORUM);
+        let options = if number == 2 { " PX 1200" } else { "" };
+        write_quickly(&mut world, leader, sets("k", 40).into_iter().map(|line| line + options).collect());
+        ask(&mut world, leader, 0, "GET k0");
+        let term = status(&world, leader).term;
+        event(&mut world, leader);
+        assert_eq!(ask(&mut world, leader, 0, "INCR n"), ":1\r\n");
+        world.run(3000);
+        assert_eq!((status(&world, leader).term, shortfalls(&world)), (term, vec![0; 3]), "event {number}");
+    }
+}
+
+#[test]
+fn a_flush_is_noticed_whatever_the_counts_say() {
+    // The keys are younger than any count, few, or fewer than those that follow the flush.
+    for (racks, start, old, new) in [(2, 0, 40, 0), (2, 5000, 40, 0), (3, 5000, 3, 0), (3, 5000, 40, 100)] {
+        let [right, wrong] = with_and_without(Rule::OutsideFlush, || {
+            let mut world = World::new(fastrand::Rng::with_seed(1), &[racks]);
+            world.run(start);
+            write_quickly(&mut world, 0, sets("old", old));
+            world.run(10);
+            world.flush_datastore(1, Some(0));
+            write_quickly(&mut world, 0, sets("new", new));
+            world.run(5000);
+            counts(&mut world)[1]
+        });
+        assert!(right == old + new && (wrong == new || start == 0), "{racks} {start} {old} {new}: {right} {wrong}");
+    }
+}
+
+#[test]
+fn only_evictions_since_the_counts_have_agreed_explain_missing_keys() {
+    type Event = fn(&mut World);
+    let events: [(Event, usize, u64); 4] = [
+        (|world| world.flush_datastore(1, Some(0)), 100, 1),
+        (|world| world.delete_directly(1, Some(0)), 100, 1),
+        (|world| _ = world.evict_where(1, |database, key| database == 0 && key != b"k0"), 1, 0),
+        // The keys that were evicted long ago are now most of the rest.
+        (|world| _ = ask(world, 0, 0, &(1..70).fold("DEL".to_owned(), |line, key| format!("{line} k{key}"))), 1, 0),
+    ];
+    for (number, (event, keys, rebuilds)) in events.into_iter().enumerate() {
+        let mut world = cluster(&[3], false);
+        world.nodes.iter_mut().for_each(|node| node.policy = Policy::AllKeys);
+        write(&mut world, "k", 70, "");
+        write(&mut world, "evicted", 30, "");
+        world.run(1500);
+        world.evict_where(1, |database, key| database == 0 && key.starts_with(b"evicted"));
+        world.run(4000);
+        event(&mut world);
+        world.run(5000);
+        assert_eq!((counts(&mut world)[1], shortfalls(&world)), (keys, vec![0, rebuilds, 0]), "event {number}");
     }
 }

@@ -52,6 +52,18 @@ fn a_flushed_datastore_gets_its_keys_back_and_check_warns() {
 }
 
 #[test]
+fn a_flushed_leader_keeps_counters_and_locks() {
+    let Some(cluster) = start_newest(Shape::log(1, 3, 1)) else { return };
+    write(&cluster, "k", 100, "1");
+    let mut client = cluster.client(0);
+    assert_eq!(client.ask("MSET n 100 lock first"), Value::ok());
+    cluster.until_equal();
+    assert_eq!(cluster.datastores()[cluster.until_led()].ask("FLUSHDB"), Value::ok());
+    assert_eq!(["SETNX lock second", "INCR n"].map(|line| client.ask(line)), [0, 101].map(Value::Integer));
+    until("the keys are back", || sizes(&cluster) == [102; 3]);
+}
+
+#[test]
 fn a_leader_that_has_evicted_everything_keeps_counters_and_locks() {
     let Some(cluster) = start_newest(Shape::log(1, 3, 1)) else { return };
     let mut client = cluster.client(0);

@@ -95,6 +95,12 @@ impl Datastore {
 
     /// Empties one database, or all.
     pub fn flush(&mut self, database: Option<u8>) {
+        self.flushes += 1;
+        self.delete_all(database);
+    }
+
+    /// The same, but no statistic shows it.
+    pub fn delete_all(&mut self, database: Option<u8>) {
         let meant = (0..).zip(&mut self.databases).filter(|(number, _)| database.is_none_or(|one| one == *number));
         meant.for_each(|(_, keyspace)| Rc::make_mut(keyspace).flush(self.millis));
     }

@@ -105,6 +105,7 @@ pub struct Datastore {
     /// The time that INFO shows differs by so many milliseconds from the host's.
     pub clock_error: i64,
     evicted: u64,
+    flushes: u64,
     /// It counts so many further keys, which have expired.
     pub unreclaimed: Option<u64>,
     /// The time of its last RDB file, or 0 before the first one. `None`: it never saves.
@@ -169,6 +170,7 @@ impl Datastore {
             is_full,
             clock_error: 0,
             evicted: 0,
+            flushes: 0,
             unreclaimed: None,
             saved_at: None,
         }
@@ -176,7 +178,7 @@ impl Datastore {
 
     /// Returns the datastore as a restart would find it: with its keys, and without its scripts.
     pub fn save(&self) -> Datastore {
-        Datastore { scripts: BTreeMap::new(), ..self.clone() }
+        Datastore { scripts: BTreeMap::new(), flushes: 0, ..self.clone() }
     }
 
     /// Executes the bytes of one write to a new connection, and returns the replies.
@@ -259,6 +261,10 @@ impl Datastore {
                 self.flush(None);
                 out.extend_from_slice(OK);
             }
+            (b"FLUSHDB", _) => {
+                self.flushes += 1;
+                self.keyspace(*selected).run(b"FLUSHDB", words, millis, out)?;
+            }
             (b"INFO", sections) => {
                 let info: String = sections.iter().map(|section| self.info(section)).collect();
                 encode::bulk(info.as_bytes(), out);
@@ -308,6 +314,9 @@ impl Datastore {
         }
         if is(section, "stats") {
             return format!("evicted_keys:{}\r\n", self.evicted);
+        }
+        if is(section, "commandstats") {
+            return format!("# Commandstats\r\ncmdstat_flushdb:calls={},usec=0\r\n", self.flushes);
         }
         if is(section, "server") {
             return format!("server_time_usec:{}\r\n", self.millis.saturating_add_signed(self.clock_error) * 1000);

@@ -30,17 +30,21 @@ impl Class {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyCounts(Vec<[u64; 2]>);
 
+/// Converts a datastore's number of keys to that of the whole ring.
+pub fn scale(count: u64, owned: &TokenSet) -> u64 {
+    (u128::from(count) << 32).checked_div(owned.size().into()).unwrap_or(0).try_into().unwrap_or(u64::MAX)
+}
+
 impl KeyCounts {
     /// Reads the reply to `INFO keyspace`. `None`: the datastore has denied it.
     pub fn read(reply: &[u8], databases: Databases, owned: &TokenSet) -> Option<KeyCounts> {
         let (info, mut counts) = (String::from_utf8_lossy(reply), Vec::new());
-        let scale = |count: u64| (u128::from(count) << 32).checked_div(owned.size().into()).unwrap_or(0);
         for (number, keys, with_deadline) in keyspace_with_deadlines(&info) {
             let Some(at) = databases.of_datastore(number).map(|database| usize::from(database.number())) else {
                 continue;
             };
             counts.resize(counts.len().max(at + 1), [0; 2]);
-            counts[at] = [keys, with_deadline].map(|count| scale(count).try_into().unwrap_or(u64::MAX));
+            counts[at] = [keys, with_deadline].map(|count| scale(count, owned));
         }
         info.contains("# Keyspace").then_some(KeyCounts(counts))
     }
@@ -63,6 +67,8 @@ pub struct OwnCount {
     pub before: u64,
     /// The connection is new, so the datastore may have restarted.
     pub is_new: bool,
+    /// The keys that the datastore may lack by eviction. `None`: it has never evicted any.
+    pub evicted: Option<u64>,
 }
 
 impl OwnCount {
@@ -71,19 +77,21 @@ impl OwnCount {
     }
 
     pub fn is_under_half_of(self, other: u64) -> bool {
-        other >= MISSING_MIN && self.now < other.div_ceil(2)
+        other >= MISSING_MIN && self.now.saturating_add(self.evicted.unwrap_or(0)) < other.div_ceil(2)
     }
 
     /// Returns the replicas whose samples must all show a loss. `others` has the count of each complete replica.
     ///
     /// One datastore may have keys of another program. So a single witness counts only if it has about as many keys as this
-    /// replica had, or if this datastore may have restarted and no other replica disagrees.
+    /// replica had, or if this datastore may have restarted and no other replica disagrees. After evictions a datastore may rightly
+    /// have had few keys all along, so only a fall counts.
     pub fn witnesses(self, others: &[(NodeId, u64)]) -> Vec<NodeId> {
         let richer = || others.iter().filter(|(_, count)| self.is_under_half_of(*count));
         let has_kept = |count: u64| (self.before / 2..=self.before.saturating_mul(2)).contains(&count);
         let is_majority = richer().count() >= 2 && 2 * richer().count() > others.len();
         match richer().find(|(_, count)| self.has_fallen() && has_kept(*count)) {
             Some((id, _)) => vec![*id],
+            None if self.evicted.is_some() => Vec::new(),
             None if is_majority || self.is_new && richer().count() == others.len() => {
                 richer().map(|(id, _)| *id).take(2).collect()
             }
@@ -115,7 +123,7 @@ mod tests {
         for (now, before, is_new, counts, expected) in cases {
             let others: Vec<_> = (0..).map(NodeId).zip(counts.iter().copied()).collect();
             let witnesses: Vec<u64> =
-                OwnCount { now, before, is_new }.witnesses(&others).iter().map(|id| id.0).collect();
+                OwnCount { now, before, is_new, evicted: None }.witnesses(&others).iter().map(|id| id.0).collect();
             assert_eq!(witnesses, expected, "{now} after {before} against {counts:?}");
         }
     }

@@ -22,7 +22,7 @@
 //! | `streams`, `delivery`, `truncation` | receives entries, and drops them |
 //! | `reduction`, `backlog`, `bridge` | keeps what an absent replica lacks; gives it the entries, or takes it past them |
 //! | `lacking`, `eviction` | keeps decisions from keys that the datastore lacks |
-//! | `audit`, `samples` | notices a datastore that has lost most of its keys |
+//! | `audit`, `samples`, `outside_flushes` | notices a datastore that has lost most of its keys |
 //! | `source`, `rebuild`, `copying`, `readings` | finds the source of all keys; gets and gives their values |
 //! | `derived` | the effects that compute a key from other keys, such as RENAME |
 //! | `elements`, `image_rate` | logs and applies images of single elements; limits the rate of those of whole keys |
@@ -56,6 +56,7 @@ mod lives;
 mod losses;
 mod markers;
 mod observe;
+mod outside_flushes;
 mod pace;
 mod readings;
 mod rebuild;

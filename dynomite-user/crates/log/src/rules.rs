@@ -77,6 +77,8 @@ pub enum Rule {
     Life,
     /// A replica that lacks most keys of the others is rebuilt.
     Audit,
+    /// A flush by another client of the datastore makes a decision void, and starts a comparison.
+    OutsideFlush,
     /// A leader whose datastore has evicted everything decides nothing about keys that other replicas have.
     Evicted,
     /// The files keep the entries since the datastore's last save.

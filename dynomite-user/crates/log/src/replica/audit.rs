@@ -1,10 +1,13 @@
 //! Notices a datastore that has kept its marker and lost most keys of a database, or most of those with a deadline.
 //!
 //! 1. The replica counts its keys each second, and reports the counts. `key_counts` says when they are suspicious.
+//!    Keys that the datastore has evicted since the counts last agreed count as present.
 //! 2. It then asks each witness for a sample of the shard's keys (`samples`), and looks for them when it has the same entries.
 //! 3. If it lacks over half of each sample, it is rebuilt. That rebuild keeps the keys that only this datastore has.
 //!
-//! The replica serves meanwhile, unless its datastore may just have restarted. It begins to be a source only after a new count,
+//! A flush that `outside_flushes` has noticed needs no suspicious count, and a single missing key proves the loss.
+//!
+//! The replica serves meanwhile, unless its datastore may just have restarted or was emptied. It begins to be a source only after a new count,
 //! and each batch that reads keys for other replicas counts, too. So the absence of a lost key reaches no other replica.
 
 use std::collections::BTreeMap;
@@ -16,12 +19,13 @@ use dynomite_protocol::resp::info_fields::value_of;
 
 use super::Replica;
 use super::flight::Flight;
+use super::outside_flushes::OutsideFlushes;
 use super::samples::{Lookup, push_deadlines};
 use crate::batch::Frames;
 use crate::context::Context;
 use crate::dirty::ANSWER_TIMEOUT;
 use crate::effect::{ABSENT, integer};
-use crate::key_counts::{Class, KeyCounts, MISSING_MIN, OwnCount};
+use crate::key_counts::{Class, KeyCounts, MISSING_MIN, OwnCount, scale};
 use crate::message::{Message, Sample};
 use crate::peers::REPORT_PERIOD;
 use crate::position::NodeId;
@@ -50,8 +54,9 @@ pub struct Audit {
     /// The counts are from before the end of a rebuild.
     is_stale: bool,
     new_until: Moment,
-    /// The datastore has evicted keys since its start, or does not tell.
-    has_evicted: bool,
+    /// The keys that the datastore has evicted since its start, scaled like the counts. `None`: it evicts, and does not tell.
+    evicted: Option<u64>,
+    pub(super) flushes: OutsideFlushes,
     classes: BTreeMap<Class, ClassState>,
     check: Option<Check>,
     /// The first `Scan` of each rebuild, which waits for the next count and its check.
@@ -64,12 +69,24 @@ struct ClassState {
     before: u64,
     /// The earliest time of the next check if the count has fallen, and otherwise.
     checks_at: [Moment; 2],
+    /// `Audit::evicted` when the counts last agreed, and how many keys the datastore may then have lacked by eviction.
+    evicted_before: u64,
+    lacked_before: u64,
+}
+
+impl ClassState {
+    fn own_count(self, now: u64, evicted: u64, is_new: bool) -> OwnCount {
+        let since = evicted.saturating_sub(self.evicted_before);
+        let evicted = (evicted > 0).then(|| evicted.min(self.lacked_before.saturating_add(since)));
+        OwnCount { now, before: self.before.max(now), is_new, evicted }
+    }
 }
 
 #[derive(Clone)]
 struct Check {
     class: Class,
     own: OwnCount,
+    follows_flush: bool,
     since: Moment,
     witnesses: Vec<NodeId>,
     /// The position of the witness of which the fields below speak.
@@ -81,8 +98,16 @@ struct Check {
 }
 
 impl Check {
+    fn new(class: Class, own: OwnCount, witnesses: Vec<NodeId>, since: Moment) -> Check {
+        let (cursor, step) = (START, Step::Due);
+        Check { class, own, follows_flush: false, since, witnesses, at: 0, cursor, found: 0, missing: 0, step }
+    }
+
     /// Returns true if the datastore lacks more keys than it had. A datastore that catches up has got further keys since its count.
     fn shows_loss(&self, witness_count: u64) -> bool {
+        if self.follows_flush {
+            return self.missing > if self.own.evicted.is_some() { self.found } else { 0 };
+        }
         let lacking =
             u128::from(witness_count) * u128::from(self.missing) / u128::from(self.found + self.missing).max(1);
         self.missing >= MISSING_MIN
@@ -122,20 +147,27 @@ impl Audit {
 
     /// Returns true while a key that the datastore lacks may be a lost one.
     pub fn doubts_absence(&self) -> bool {
-        self.check.as_ref().is_some_and(|check| check.own.is_new || check.own.has_fallen())
+        self.check.as_ref().is_some_and(|check| check.own.is_new || check.own.has_fallen() || check.follows_flush)
     }
 
     /// A new connection has got this reply to INFO.
-    pub fn on_greeting(&mut self, info: &[u8], view: &View) {
+    pub fn on_greeting(&mut self, info: &[u8], evicts: bool, view: &View) {
         (self.new_until, self.check) = (view.now + NEW_FOR, None);
         self.classes.values_mut().for_each(|class| class.checks_at = Default::default());
         self.counts_at = view.now + COUNT_PERIOD;
-        self.read(info, view);
+        self.read(info, evicts, view);
     }
 
-    fn read(&mut self, info: &[u8], view: &View) {
+    fn read(&mut self, info: &[u8], evicts: bool, view: &View) {
         self.counts = KeyCounts::read(info, view.settings.databases, &view.ring.own);
-        self.has_evicted = value_of(&String::from_utf8_lossy(info), "evicted_keys").is_none_or(|count| count != "0");
+        let info = String::from_utf8_lossy(info);
+        let evicted = || Some(scale(value_of(&info, "evicted_keys")?.parse().ok()?, &view.ring.own));
+        self.evicted = if evicts { evicted() } else { Some(0) };
+        self.flushes.read(&info, view.settings.databases, self.evicted != Some(0));
+    }
+
+    pub fn has_evicted(&self) -> bool {
+        self.evicted != Some(0)
     }
 
     pub fn forget_question(&mut self, to: NodeId) {
@@ -157,7 +189,9 @@ impl Audit {
         // The count in the report may have been from before a deletion that the log has.
         let current = [(check.witnesses[check.at], sample.counts.of(check.class))];
         let is_only_witness = check.witnesses.len() == 1;
-        if !check.own.is_under_half_of(current[0].1) || is_only_witness && check.own.witnesses(&current).is_empty() {
+        let is_refuted =
+            !check.own.is_under_half_of(current[0].1) || is_only_witness && check.own.witnesses(&current).is_empty();
+        if is_refuted && !check.follows_flush {
             self.classes.entry(check.class).or_default().checks_at = [now + REPORT_PERIOD; 2];
             self.check = None;
         } else {
@@ -166,32 +200,44 @@ impl Audit {
     }
 
     /// Ends the check without a loss.
-    fn pass(&mut self, now: Moment) {
-        if let Some(Check { class, own, since, .. }) = self.check.take() {
-            let pause = now.since(since) * PAUSE_FACTOR;
-            self.classes
-                .insert(class, ClassState { before: own.now, checks_at: [now + pause, now + pause.max(PAUSE)] });
+    fn pass(&mut self, counts: &KeyCounts, now: Moment) {
+        let Some(Check { class, own, since, follows_flush, witnesses, .. }) = self.check.take() else { return };
+        if follows_flush {
+            return self.flushes.on_compared(class.database, witnesses[0], counts);
         }
+        let (pause, state) = (now.since(since) * PAUSE_FACTOR, self.classes.entry(class).or_default());
+        (state.before, state.checks_at) = (own.now, [now + pause, now + pause.max(PAUSE)]);
     }
 
     fn begin_check_if_due(&mut self, view: &View) {
-        let Some(counts) = &self.counts else { return };
-        let reports = view.others().filter_map(|member| view.peers.last_report(member.id));
-        let used = reports.map(|report| report.history.keys.databases()).fold(counts.databases(), u8::max);
+        let (Some(counts), Some(evicted)) = (&self.counts, self.evicted) else { return };
+        if let Some(check) = self.check.as_mut().filter(|check| check.follows_flush) {
+            check.own.is_new = self.flushes.is_urgent();
+            return;
+        }
+        if let Some((database, witness)) = self.flushes.next_comparison(view) {
+            let class = Class { database, has_deadline: false };
+            let own = ClassState::default().own_count(counts.of(class), evicted, self.flushes.is_urgent());
+            self.check = Some(Check { follows_flush: true, ..Check::new(class, own, vec![witness], view.now) });
+        }
+        if self.check.is_some() {
+            return;
+        }
+        let reports = || view.others().filter_map(|member| view.peers.last_report(member.id));
+        let used = reports().map(|report| report.history.keys.databases()).fold(counts.databases(), u8::max);
         for class in Class::all(used.min(view.settings.databases.count)) {
             let state = self.classes.entry(class).or_default();
-            state.before = state.before.max(counts.of(class));
-            let own = OwnCount { now: counts.of(class), before: state.before, is_new: view.now < self.new_until };
-            let others = view.sources().map(|(member, report)| (member.id, report.history.keys.of(class)));
-            let mut reports = view.others().filter_map(|member| view.peers.last_report(member.id));
-            if !reports.any(|report| own.is_under_half_of(report.history.keys.of(class))) {
-                state.before = own.now;
+            let own = state.own_count(counts.of(class), evicted, view.now < self.new_until);
+            let most = reports().map(|report| report.history.keys.of(class)).max().unwrap_or(0);
+            state.before = own.before;
+            if !own.is_under_half_of(most) {
+                let lacked_before = most.saturating_sub(own.now);
+                *state = ClassState { before: own.now, evicted_before: evicted, lacked_before, ..*state };
             } else if state.checks_at[usize::from(!own.has_fallen())] <= view.now && self.check.is_none() {
+                let others = view.sources().map(|(member, report)| (member.id, report.history.keys.of(class)));
                 let can_answer = |(id, _): &(NodeId, u64)| view.peers.follows_log(*id, view.now);
                 let witnesses = own.witnesses(&others.filter(can_answer).collect::<Vec<_>>());
-                let (since, cursor, step) = (view.now, START, Step::Due);
-                self.check = Some(Check { class, own, since, witnesses, at: 0, cursor, found: 0, missing: 0, step })
-                    .filter(|check| !check.witnesses.is_empty());
+                self.check = (!witnesses.is_empty()).then(|| Check::new(class, own, witnesses, view.now));
             }
         }
     }
@@ -203,7 +249,7 @@ impl Audit {
         if cursor != START && check.found + check.missing < KEYS_ENOUGH {
             check.cursor = cursor;
         } else if !check.shows_loss(counts.of(check.class)) {
-            self.pass(now);
+            self.pass(counts, now);
         } else if check.at + 1 < check.witnesses.len() {
             (check.at, check.cursor, check.found, check.missing) = (check.at + 1, START, 0, 0);
         } else {
@@ -214,8 +260,8 @@ impl Audit {
 
 impl Replica {
     /// Returns true if a lack of keys would be a fault.
-    fn is_audited(&self, view: &View) -> bool {
-        let may_lack_keys = self.eviction.evicts() && self.audit.has_evicted || self.dirty.stale().wants_any();
+    pub(super) fn is_audited(&self, view: &View) -> bool {
+        let may_lack_keys = self.audit.evicted.is_none() || self.dirty.stale().wants_any();
         let is_complete = self.phase.is_whole() && view.members.is_owner(view.id) && !may_lack_keys;
         self.audit.counts.is_some() && is_complete && view.version >= Version::HISTORIES && Rule::Audit.holds()
     }
@@ -241,23 +287,23 @@ impl Replica {
         if was_blocking || cx.now < self.audit.new_until && cx.sources().next().is_none() {
             self.audit.new_until = cx.now + NEW_FOR;
         }
-        if self.audit.check.is_none() {
-            self.audit.begin_check_if_due(cx);
-        }
+        self.audit.begin_check_if_due(cx);
         match &mut self.audit.check {
             Some(Check { step: step @ Step::Due, witnesses, at, class, cursor, .. }) => {
                 let id = cx.random.u64(..);
                 *step = Step::Asked(id, cx.now);
                 cx.send(witnesses[*at], Message::WantSample { id, class: *class, cursor: cursor.clone() });
             }
-            Some(Check { step: Step::Proven, class, .. }) if self.session.is_idle() => {
+            Some(Check { step: Step::Proven, class, follows_flush, .. }) if self.session.is_idle() => {
                 let why = match class.has_deadline {
+                    _ if *follows_flush => "another client has flushed its datastore",
                     false => "its datastore has under half of the keys that the other replicas have",
                     true => "its datastore has under half of the keys with deadlines: check its clock",
                 };
                 self.lose_wholeness(why, cx);
                 self.phase.on_shortfall();
                 (self.audit.check, self.audit.scans, self.audit.classes) = Default::default();
+                self.audit.flushes.on_rebuild();
                 cx.counts.shortfalls += 1;
             }
             None if cx.now < self.audit.counts_at => self.release_scans(cx),
@@ -275,7 +321,8 @@ impl Replica {
         let is_due = self.audit.counts_at <= view.now || self.audit.is_stale && self.phase.is_whole() || gives_keys;
         if self.audit.counts.is_some() && (is_due || self.samples.needs_counts()) {
             (flight.inquiry.info_at, self.audit.counts_at) = (Some(view.wall_micros), view.now + COUNT_PERIOD);
-            let words = [&b"INFO"[..], b"keyspace", b"persistence", b"server", b"stats"];
+            let words = [&b"INFO"[..], b"keyspace", b"persistence", b"server", b"commandstats", b"stats"];
+            flight.flush_check.on_info_planned();
             flight.batch.push_words(&words[..words.len() - usize::from(!self.eviction.evicts())]);
         }
         if let Some(Check { step: Step::Answered(sample, _), .. }) = &self.audit.check
@@ -289,19 +336,22 @@ impl Replica {
 
     pub(super) fn complete_inquiry(&mut self, flight: &mut Flight, replies: &mut Frames<'_>, cx: &mut Context) {
         let Inquiry { info_at, sample, lookups } = std::mem::take(&mut flight.inquiry);
+        let has_met_flush = self.has_met_flush(flight);
+        self.audit.flushes.before_info(&flight.flush_check);
         if let Some(asked) = info_at {
             let info = replies.take_one();
             let time = value_of(&String::from_utf8_lossy(info), "server_time_usec").and_then(|time| time.parse().ok());
             time.into_iter()
                 .for_each(|time| cx.view.clocks.on_datastore_time(time, (flight.sent_at, asked), cx.view.now));
-            self.audit.read(info, cx);
+            self.audit.read(info, self.eviction.evicts(), cx);
             self.audit.is_stale = false;
             self.archive.on_info(info, self.store.floor());
-            if !self.is_audited(cx) {
-                self.audit.check = None;
-            } else if self.audit.check.is_none() {
-                self.audit.begin_check_if_due(cx);
-            }
+        }
+        self.complete_flush_check(flight, has_met_flush, cx);
+        if !self.is_audited(cx) {
+            self.audit.check = None;
+        } else if info_at.is_some() || has_met_flush {
+            self.audit.begin_check_if_due(cx);
         }
         if let Some(sample) = sample {
             let own: Vec<Option<i64>> = sample.keys.iter().map(|_| integer(replies.take_one())).collect();

@@ -158,7 +158,7 @@ impl Replica {
             cx.out.closes_datastore = true;
             return inbox.len();
         };
-        let (used, progress) = flight.batch.receive(inbox);
+        let (used, progress) = flight.flush_check.receive(inbox).unwrap_or_else(|| flight.batch.receive(inbox));
         match progress {
             Progress::Incomplete => {}
             Progress::Again => flight.batch.send(&mut cx.out.to_datastore),
@@ -171,6 +171,7 @@ impl Replica {
                 self.libraries.invalidate();
                 cx.recorder.loaded.clear();
             }
+            Progress::Executed(replies) if self.audit.flushes.holds_replies(flight, &replies, cx) => {}
             Progress::Executed(replies) => {
                 let Some(found) = marker_reply(&replies, flight.batch.marker()) else {
                     flight.fail_jobs(cx);

@@ -213,6 +213,9 @@ impl Replica {
         }
         flight.has_writes |= call.has_writes && flight.write_error.is_none();
         flight.batch.select(call.database());
+        if self.plan_size(call.database(), flight, cx) {
+            requests.push(Planned::Ignored(1));
+        }
         if call.has_scripts && flight.write_error.is_none() && flight.scripts.replace(call.database()).is_none() {
             // The first element is no record. It creates the list.
             in_own_database(&[b"RPUSH"], &[b""], &mut flight.batch, cx);

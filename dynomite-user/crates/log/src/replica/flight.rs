@@ -9,6 +9,7 @@ use dynomite_protocol::Database;
 use super::audit::Inquiry;
 use super::execute::Running;
 use super::insertions::Insertions;
+use super::outside_flushes::FlushCheck;
 use super::readings::Reading;
 use super::steps::Step;
 use crate::batch::Batch;
@@ -26,6 +27,7 @@ pub struct Flight {
     pub steps: Vec<Step>,
     pub insertions: Insertions,
     pub inquiry: Inquiry,
+    pub flush_check: FlushCheck,
     pub readings: Vec<Reading>,
     /// The keys of which this replica logs an image.
     pub imaged: Vec<Bytes>,

@@ -77,6 +77,7 @@ impl Flight {
         if view.is_alone {
             self.batch.select(database);
             self.batch.push(flush);
+            self.flush_check.on_own_flush();
             return 1;
         }
         self.push_unlinks(&self.keys_to_flush(database, view))

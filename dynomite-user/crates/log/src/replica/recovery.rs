@@ -154,7 +154,7 @@ impl Replica {
             &[b"HGET", positions.as_bytes(), written],
             &[b"LRANGE", recorded.as_bytes(), b"1", b"-1"],
             &[b"PEXPIRETIME", positions.as_bytes()],
-            &[b"INFO", b"memory", b"keyspace", b"persistence", b"stats"],
+            &[b"INFO", b"memory", b"keyspace", b"persistence", b"stats", b"commandstats"],
             &[b"CONFIG", b"GET", b"save"],
         ];
         questions.iter().for_each(|words| encode::command(words, &mut cx.out.to_datastore));
@@ -188,7 +188,7 @@ impl Replica {
         let is_first_answer = !self.session.has_answered();
         self.markers.on_read(Value::of(position).text());
         self.eviction.read_policy(info);
-        self.audit.on_greeting(info, cx);
+        self.audit.on_greeting(info, self.eviction.evicts(), cx);
         self.archive.on_greeting(info, config, self.store.floor());
         self.session.on_greeted(cx.random.u64(1..));
         self.libraries.invalidate();
