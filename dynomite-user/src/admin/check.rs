@@ -102,6 +102,14 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
             false => found.problem(address, finding, "correct the file of the node that is wrong"),
         }
     }
+    let kinds = [("values of these keys", "rebuild"), ("deletions", "accept-loss")];
+    for ((what, command), names) in
+        kinds.iter().zip(&figures.unmerged).filter_map(|(kind, names)| Some((kind, names.as_ref()?)))
+    {
+        let finding = format!("the node has served alone, and the cluster has not taken its {what}: {names}");
+        let action = format!("repeat those that must count, and then run `dynomite admin {command}` at that node");
+        found.problem(address, finding, action);
+    }
     let trouble = report.server.not_ready.iter().find(|why| why.starts_with(dynomite_state::TROUBLE));
     trouble.into_iter().for_each(|why| found.problem(address, why, "see docs/log.md"));
     match (report.state.as_str(), &figures.filling) {

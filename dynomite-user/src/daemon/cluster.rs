@@ -106,6 +106,7 @@ pub struct ClusterChannels {
     reports: Mutex<MemberReports>,
     /// `None` until the datastore has answered. The lock is held while the node lifts its removal.
     found_at_start: Mutex<Option<removals::FoundAtStart>>,
+    pub(super) lone_note: Mutex<super::log::lone_note::Note>,
     /// The number of the call that no worker has given to the log's writer, and the thread that waits for it.
     pub(super) own_call: Mutex<Option<(u64, std::sync::mpsc::Sender<dynomite_log::call::Outcome>)>>,
     /// The limits of the log after a reload.
@@ -497,6 +498,7 @@ impl Sections for Cluster {
             section.labelled("peer", shown(&address));
             section.rare();
         }
+        super::log::own_keys::report(self, &mut section);
         vec![section]
     }
 }

@@ -1,7 +1,8 @@
 //! Gives `dynomite_mode`, which decides how the node replicates, its thread, the log's files and the writer's thread.
 
+pub mod lone_note;
 mod node;
-mod own_keys;
+pub mod own_keys;
 pub mod resolution;
 mod shown;
 pub mod staleness;
@@ -180,8 +181,20 @@ impl WriterThread for Writers {
         self.prepared.iter().for_each(|prepared| answer(&self.cluster, prepared.refuse_commands()));
     }
 
-    fn merge_own_keys(&mut self) {
-        own_keys::merge(self.cluster.clone(), self.view.clone());
+    fn merge_own_keys(&mut self, is_certain: bool) {
+        own_keys::merge(self.cluster.clone(), self.view.clone(), is_certain);
+    }
+
+    fn begin_alone(&mut self) {
+        lone_note::begin(&self.cluster);
+    }
+
+    fn has_begun_alone(&mut self) -> Option<bool> {
+        lone_note::has_begun_alone(&self.cluster)
+    }
+
+    fn end_alone(&mut self) {
+        lone_note::end(&self.cluster);
     }
 }
 

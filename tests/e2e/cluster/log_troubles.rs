@@ -1,7 +1,8 @@
 //! One node's trouble makes only that node unready, and the first log leaves the databases of other programs alone.
 
+use dynomite_tests::cluster::Member;
 use dynomite_tests::site::command;
-use dynomite_tests::{Client, Cluster, Datastore, Node, Shape, Value, until};
+use dynomite_tests::{Client, Cluster, Datastore, Lan, Node, Shape, Value, until};
 
 use super::log_choice::{add, gossiping, restart_as_auto, restart_as_plain, start, state};
 
@@ -23,10 +24,14 @@ fn until_unready(cluster: &Cluster, why: &str) {
 fn start_with_files(shape: Shape) -> Option<(Cluster, tempfile::TempDir)> {
     let directory = tempfile::tempdir().unwrap();
     let cluster = start(shape.line(&format!("hints_directory: {}", directory.path().display())))?;
+    until_all_have_met(&cluster, &directory);
+    Some((cluster, directory))
+}
+
+fn until_all_have_met(cluster: &Cluster, directory: &tempfile::TempDir) {
     let notes =
         || directory.path().read_dir().unwrap().filter(|log| log.as_ref().unwrap().path().join("all-members").exists());
     until("all members have met", || notes().count() == cluster.members.len());
-    Some((cluster, directory))
 }
 
 #[test]
@@ -51,27 +56,45 @@ fn a_node_whose_seed_provider_fails_is_unready_until_it_has_its_ring() {
 
 /// Starts the last member anew without its files, its keys and its seeds, and lets it take writes. Then gives it its seeds.
 fn write_alone_and_meet(shape: Shape, lines: &[&str]) -> Option<(Cluster, tempfile::TempDir)> {
-    let (mut cluster, directory) = start_with_files(shape.line("cluster_name: one"))?;
-    assert_eq!(cluster.client(0).ask("MSET old 1 same 1"), Value::ok());
-    cluster.until_equal();
-    let (path, seeds): (_, String) =
-        (directory.path().join("seeds"), cluster.members.iter().map(|member| member.place.seed() + "\n").collect());
-    let (last, others) = cluster.members.split_last_mut()?;
-    // A member that runs would call the node at once.
-    others.iter_mut().for_each(|other| assert_eq!(other.node.stop(), Some(0)));
+    let (mut cluster, directory) = write_alone(shape, lines)?;
+    meet(&mut cluster, &directory);
+    Some((cluster, directory))
+}
+
+fn write_seeds(cluster: &Cluster, directory: &tempfile::TempDir) {
+    let seeds: String = cluster.members.iter().map(|member| member.place.seed() + "\n").collect();
+    std::fs::write(directory.path().join("seeds"), seeds).unwrap();
+}
+
+fn meet(cluster: &mut Cluster, directory: &tempfile::TempDir) {
+    let (last, others) = cluster.members.split_last_mut().unwrap();
+    others.iter_mut().for_each(|other| other.node.restart());
+    until("the node has met the log", || last.node.log().contains("ends its plain replication"));
+    write_seeds(cluster, directory);
+}
+
+/// Makes a node start anew without its files, its keys and its seeds.
+fn begin_alone(last: &mut Member, directory: &tempfile::TempDir) {
     last.node.kill();
-    last.datastore.as_mut()?.restart();
+    last.datastore.as_mut().expect("it has one").restart();
     let is_kept = |line: &String| !["dyn_seeds:", "- ", "hints_directory"].iter().any(|start| line.starts_with(start));
     last.node.settings.lines.retain(is_kept);
     last.node.settings.lines.push("dyn_seed_provider: file_provider".into());
-    last.node.settings.lines.push(format!("dyn_seed_file: {}", path.display()));
+    last.node.settings.lines.push(format!("dyn_seed_file: {}", directory.path().join("seeds").display()));
     last.node.restart();
-    until("the node serves alone", || last.node.client().ask("SET same 1") == Value::ok());
+    until("the node serves alone", || last.node.client().ask("EXISTS old") == Value::Integer(0));
+}
+
+fn write_alone(shape: Shape, lines: &[&str]) -> Option<(Cluster, tempfile::TempDir)> {
+    let (mut cluster, directory) = start_with_files(shape.line("cluster_name: one"))?;
+    assert_eq!(cluster.client(0).ask("MSET old 1 same 1"), Value::ok());
+    cluster.until_equal();
+    let (last, others) = cluster.members.split_last_mut()?;
+    // A member that runs would call the node at once.
+    others.iter_mut().for_each(|other| assert_eq!(other.node.stop(), Some(0)));
+    begin_alone(last, &directory);
     let mut client = last.node.client();
-    lines.iter().for_each(|line| assert!(!client.ask(line).is_error(), "{line}"));
-    others.iter_mut().for_each(|other| other.node.restart());
-    until("the node has met the log", || last.node.log().contains("ends its plain replication"));
-    std::fs::write(&path, seeds).unwrap();
+    ["SET same 1"].iter().chain(lines).for_each(|line| assert!(!client.ask(line).is_error(), "{line}"));
     Some((cluster, directory))
 }
 
@@ -115,8 +138,85 @@ fn a_key_that_both_sides_have_written_waits_for_the_operator() {
     let Some((cluster, _directory)) = write_alone_and_meet(Shape::log(1, 3, 1), &["MSET old 2 new 2"]) else { return };
     until_unready(&cluster, "its datastore has other keys");
     assert!(cluster.members[2].node.log().contains("value of 'old'"));
+    assert!(check(&cluster).contains("has not taken its values of these keys: 'old';"));
     let values = |at: usize| ["old", "new"].map(|key| cluster.datastores()[at].call(["GET", key]).text());
     until("each side has its value", || [values(0), values(2)] == [["1", "2"], ["2", "2"]]);
+}
+
+fn check(cluster: &Cluster) -> String {
+    let output = command(&cluster.members[0].node.write_configuration(), "admin check").output().unwrap();
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Returns the number of fields in the note of the last member's datastore.
+fn noted(cluster: &Cluster) -> Option<i64> {
+    let mut datastore = cluster.datastores().pop()?;
+    datastore.ask("SELECT 15");
+    datastore.ask("HLEN dyn_o_mite:log:0:alone").integer()
+}
+
+#[test]
+fn a_node_that_has_served_alone_gives_the_cluster_its_keys_after_restarts() {
+    let Some((mut cluster, directory)) = write_alone(Shape::log(1, 3, 1), &["SET first 1"]) else { return };
+    cluster.members[2].node.restart();
+    until("it serves alone again", || cluster.client(2).ask("SET second 1") == Value::ok());
+    cluster.members[2].node.kill();
+    cluster.members[..2].iter_mut().for_each(|member| member.node.restart());
+    write_seeds(&cluster, &directory);
+    cluster.members[2].node.restart();
+    cluster.until_led();
+    cluster.until_equal();
+    assert_eq!(cluster.client(0).ask("EXISTS old same first second"), Value::Integer(4));
+    until("the note is deleted", || noted(&cluster) == Some(0));
+}
+
+#[test]
+fn its_deletions_reach_the_cluster_and_spare_later_writes() {
+    for has_keys in [true, false] {
+        let Some(lan) = Lan::new(3) else { return };
+        let (directory, shape) = (tempfile::tempdir().unwrap(), Shape::log(1, 3, 1).line("cluster_name: one"));
+        let shape = shape.line(&format!("hints_directory: {}", directory.path().display()));
+        let Some(mut cluster) = Cluster::start_on(shape, &lan) else { return };
+        cluster.until_led();
+        until_all_have_met(&cluster, &directory);
+        assert_eq!(cluster.client(0).ask("MSET old 1 later 1 again 1 queued 1"), Value::ok());
+        assert_eq!(cluster.client(0).ask("HSET hash field 1"), Value::Integer(1));
+        cluster.until_equal();
+        lan.split(&[2]);
+        begin_alone(&mut cluster.members[2], &directory);
+        let mut client = cluster.client(2);
+        let lines = ["DEL old later absent", "UNLINK again", "HDEL hash field", "MULTI", "DEL queued", "DISCARD"];
+        let lines = lines.into_iter().chain(has_keys.then_some("SET again 2"));
+        lines.for_each(|line| assert!(!client.ask(line).is_error(), "{line}"));
+        until("the deletions are saved", || noted(&cluster) == Some(7));
+        until("the cluster takes a write", || cluster.client(0).ask("SET later 2") == Value::ok());
+        cluster.members[2].node.restart();
+        lan.heal();
+        write_seeds(&cluster, &directory);
+        until("only the doubtful ones are left", || noted(&cluster) == Some(2));
+        cluster.until_led();
+        cluster.until_equal();
+        let values = ["old", "later", "again", "queued"].map(|key| cluster.client(0).call(["GET", key]));
+        let again = if has_keys { Value::bulk("2") } else { Value::Null };
+        assert_eq!(values, [Value::Null, Value::bulk("2"), again, Value::bulk("1")]);
+        let node = &cluster.members[2].node;
+        assert!(node.get("/info").contains("'hash', 'queued'"));
+        node.post("/v1/accept-loss");
+        until("the note is deleted", || noted(&cluster) == Some(0));
+    }
+}
+
+#[test]
+fn check_names_the_deletions_that_cannot_be_merged() {
+    let lines = ["HDEL old field", "SELECT 1", "FLUSHDB"];
+    let Some((mut cluster, _directory)) = write_alone_and_meet(Shape::log(1, 3, 1), &lines) else { return };
+    let finding = "has not taken its deletions: FLUSHDB of database 1, 'old';";
+    until("the merge has ended", || noted(&cluster) == Some(2));
+    cluster.members[2].node.restart();
+    until(finding, || check(&cluster).contains(finding));
+    assert_eq!(cluster.client(0).ask("GET old").text(), "1");
+    cluster.members[2].node.post("/v1/accept-loss");
+    assert!(!check(&cluster).contains("served alone"));
 }
 
 #[test]

@@ -110,7 +110,19 @@ pub struct Guard {
     pub(crate) expires: Option<u64>,
 }
 
+/// No table of `Watches` has this id, so the guard fails at a replica of an earlier release.
+const DELETIONS: u64 = u64::MAX;
+
 impl Guard {
+    /// Returns the guard of `replica::late_deletions` for a key's name, and a time in milliseconds since 1970.
+    pub fn deleted_at(name: &[u8], millis: u64) -> Guard {
+        Guard { key: Bytes::copy_from_slice(name), table: DELETIONS, since: millis, expires: None }
+    }
+
+    pub(crate) fn deletion_time(&self) -> Option<u64> {
+        (self.table == DELETIONS).then_some(self.since)
+    }
+
     pub fn key(&self) -> &[u8] {
         Database::of_name(&self.key).1
     }

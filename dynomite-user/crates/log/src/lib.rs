@@ -62,6 +62,7 @@ mod waiters;
 mod watches;
 mod writer;
 
+pub use batch::Frames;
 pub use clocks::DIFFERENCE_MAX as CLOCK_DIFFERENCE_MAX;
 pub use effect::{FUNCTIONS, Value};
 pub use loss::Loss;
@@ -72,7 +73,7 @@ pub use members::Ring;
 pub use position::{NodeId, Vector};
 pub use record::FilePiece;
 pub use recorder::bare_libraries;
-pub use replica::{Left, Remainder};
+pub use replica::{Left, Remainder, WRITTEN_LATER};
 pub use settings::{Limits, Settings};
 pub use status::{Counts, PeerLag, Status};
 pub use version::Version;

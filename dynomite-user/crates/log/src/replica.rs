@@ -22,6 +22,7 @@
 //! | `streams`, `delivery`, `truncation` | receives entries, and drops them |
 //! | `reduction`, `backlog`, `bridge` | keeps what an absent replica lacks; gives it the entries, or takes it past them |
 //! | `lacking`, `eviction` | keeps decisions from keys that the datastore lacks |
+//! | `late_deletions` | judges the deletions that a node has served before it met its cluster |
 //! | `audit`, `samples`, `outside_flushes` | notices a datastore that has lost most of its keys |
 //! | `source`, `rebuild`, `copying`, `readings` | finds the source of all keys; gets and gives their values |
 //! | `derived` | the effects that compute a key from other keys, such as RENAME |
@@ -51,6 +52,7 @@ mod held;
 mod image_rate;
 mod insertions;
 mod lacking;
+mod late_deletions;
 mod libraries;
 mod lives;
 mod losses;
@@ -96,6 +98,7 @@ use crate::store::Store;
 use crate::view::View;
 pub use ending::{Left, Remainder};
 pub use execute::Job;
+pub use late_deletions::WRITTEN_LATER;
 
 #[derive(Clone)]
 pub struct Replica {
@@ -137,6 +140,7 @@ pub struct Replica {
     questions: readings::Questions,
     eviction: eviction::Eviction,
     audit: audit::Audit,
+    marks: late_deletions::Marks,
     samples: samples::Samples,
     retirement: retirement::Retirement,
 }
@@ -289,6 +293,7 @@ impl Replica {
             return;
         }
         self.streams.review_soon();
+        self.mark_position(cx);
         self.truncate(cx);
         self.settle_unanswerable(cx);
         self.forget_answers(cx);

@@ -94,7 +94,7 @@ impl Settings {
         self.partitioner.token(key)
     }
 
-    pub(crate) fn own_key(&self, name: &str) -> String {
+    pub fn own_key(&self, name: &str) -> String {
         format!("dyn_o_mite:log:{}:{name}", self.databases.first)
     }
 }

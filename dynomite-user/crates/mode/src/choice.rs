@@ -67,6 +67,8 @@ pub struct Choice {
     /// The writer must run, if only to deliver its last entries.
     pub runs_writer: bool,
     pub was_empty: bool,
+    /// `WriterThread::has_begun_alone`.
+    pub has_begun_alone: Option<bool>,
 }
 
 pub struct Chooser<'a> {
@@ -84,6 +86,7 @@ struct Findings {
     has_met_log: bool,
     /// The node was plain until then, so its keys are those of its own clients.
     rejoins: bool,
+    has_begun_alone: Option<bool>,
 }
 
 impl Findings {
@@ -107,7 +110,7 @@ impl Chooser<'_> {
     }
 
     /// Returns when the node has chosen or stops. `rejoins`: it was plain, and has met the log of its cluster.
-    pub fn choose(&self, rejoins: bool) -> Choice {
+    pub fn choose(&self, rejoins: bool, mut has_begun_alone: impl FnMut() -> Option<bool>) -> Choice {
         let (cluster, mode, started) = (self.cluster, &self.cluster.shared().mode, self.cluster.now());
         let mut found = Findings {
             has_files: cluster.has_log_files(),
@@ -115,6 +118,7 @@ impl Chooser<'_> {
             waited: Duration::ZERO,
             has_met_log: rejoins,
             rejoins,
+            has_begun_alone: None,
         };
         let mut asks_at = started;
         let runs_writer = loop {
@@ -139,6 +143,7 @@ impl Chooser<'_> {
             let has_trouble = mode.trouble().is_some();
             if found.content.is_none() || has_trouble {
                 found.content = datastore::content(cluster).ok().or(found.content);
+                found.has_begun_alone = found.content.as_ref().and_then(|_| has_begun_alone());
             }
             if found.waited >= LINKS_TIMEOUT && (found.content.is_none() || has_trouble) {
                 ask_again(cluster, |_, _, _| has_trouble);
@@ -150,7 +155,7 @@ impl Chooser<'_> {
         if runs_writer && cluster.verifier().basis() < Some(Basis::Own) && is_examined {
             cluster.verifier().announce(Replicates::Undecided, Basis::Own);
         }
-        Choice { runs_writer, was_empty: found.content == Some(Content::Empty) }
+        Choice { runs_writer, was_empty: found.content == Some(Content::Empty), has_begun_alone: found.has_begun_alone }
     }
 
     /// `has_asked`: the datastore was asked at least once.
@@ -197,8 +202,10 @@ impl Chooser<'_> {
     fn judge_one_rack(&self, found: &Findings, why: &str) -> Verdict {
         let has_no_seed = self.start.has_seed_provider && self.cluster.topology().is_alone();
         // A rack with other keys may be the rest of a cluster, whose removed nodes call it.
-        let is_member =
-            found.rejoins || found.had_log() || !matches!(found.content, Some(Content::Keys | Content::Left));
+        let is_member = found.rejoins
+            || found.has_begun_alone == Some(true)
+            || found.had_log()
+            || !matches!(found.content, Some(Content::Keys | Content::Left));
         match () {
             () if found.has_met_log && is_member => Verdict::Trouble(LACKS_RACKS.to_owned()),
             () if (found.had_log() || has_no_seed && is_member) && found.waited < CALLERS_TIMEOUT => Verdict::Wait,

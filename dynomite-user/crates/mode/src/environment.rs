@@ -46,5 +46,14 @@ pub trait WriterThread {
     fn refuse_calls(&mut self);
     /// Lets the next writer give the cluster the datastore's keys, which this node's clients have written. Without this an
     /// operator must decide about them.
-    fn merge_own_keys(&mut self) {}
+    /// `is_certain`: false if the datastore has not said yet whether the node has begun alone.
+    fn merge_own_keys(&mut self, _is_certain: bool) {}
+    /// The node begins to serve alone, with an empty datastore. It notes that, and records the deletions of its clients.
+    fn begin_alone(&mut self) {}
+    /// Returns true if this or an earlier process has begun alone, and has joined no cluster since. `None`: the datastore is away.
+    fn has_begun_alone(&mut self) -> Option<bool> {
+        Some(false)
+    }
+    /// The node has become a member of a plain cluster.
+    fn end_alone(&mut self) {}
 }

@@ -40,19 +40,26 @@ impl Follower {
     pub fn run(&self, writer: &mut impl WriterThread) -> Option<()> {
         let (cluster, settings) = (&*self.to_plain.cluster, &self.to_plain.settings);
         let chooser = Chooser { cluster, start: self.start };
-        let mut was_empty = self.choose(writer, &chooser, false)?;
+        let mut was_empty = self.choose(writer, &chooser, None)?;
         // No other rack has given such a node keys.
         let mut has_only_own_keys = was_empty && cluster.topology().has_one_copy();
         let mut switch = self.to_plain.may_return.then(|| Switch::new(&self.to_plain))?;
         loop {
             let must_choose = || {
                 writer.refuse_calls();
-                rejoin::must_choose_again(cluster, was_empty)
+                // Only a node that learns its members can have begun alone.
+                let may_be_alone = self.start.gossips || self.start.has_seed_provider;
+                let has_begun_alone = may_be_alone && writer.has_begun_alone() == Some(true);
+                if has_begun_alone && rejoin::has_plain_cluster(cluster) {
+                    writer.end_alone();
+                }
+                rejoin::must_choose_again(cluster, was_empty || has_begun_alone)
             };
             let next = switch.await_log(must_choose)?;
             let merges = std::mem::take(&mut has_only_own_keys);
             match next {
                 Next::Enter => {
+                    writer.end_alone();
                     // A joining node knows that another rack has data, so it never begins a cluster.
                     let alone_time =
                         if switch::enters_with_data(cluster) { settings.alone_time } else { Duration::MAX };
@@ -60,25 +67,30 @@ impl Follower {
                 }
                 Next::Choose => {
                     rejoin::end_plain(&self.to_plain);
-                    if merges {
-                        writer.merge_own_keys();
-                    }
-                    was_empty = self.choose(writer, &chooser, true)?;
+                    was_empty = self.choose(writer, &chooser, Some(merges))?;
                 }
             }
         }
     }
 
     /// Takes an undecided node to its mode, and returns when that is plain: with true if it began plain with an empty datastore.
-    fn choose(&self, writer: &mut impl WriterThread, chooser: &Chooser<'_>, rejoins: bool) -> Option<bool> {
+    /// `rejoins`: `Some` if it was plain until now, with true if the keys are only those of its own clients.
+    fn choose(&self, writer: &mut impl WriterThread, chooser: &Chooser<'_>, rejoins: Option<bool>) -> Option<bool> {
         let (cluster, mode) = (chooser.cluster, &chooser.cluster.shared().mode);
         if mode.phase() != Phase::Undecided {
             return Some(false);
         }
-        let (started, choice) = (cluster.now(), chooser.choose(rejoins));
+        let (started, choice) = (cluster.now(), chooser.choose(rejoins.is_some(), || writer.has_begun_alone()));
         if !choice.runs_writer {
+            if choice.was_empty && cluster.topology().is_alone() && self.to_plain.may_return {
+                writer.begin_alone();
+            }
             mode.objection().into_iter().for_each(|_| self.to_plain.begin(None));
             return Some(choice.was_empty);
+        }
+        let has_own_keys = if rejoins == Some(true) { rejoins } else { choice.has_begun_alone };
+        if has_own_keys != Some(false) && self.to_plain.may_return {
+            writer.merge_own_keys(has_own_keys.is_some());
         }
         mode.set_spares_databases(
             self.to_plain.settings.has_default_databases && cluster.has_note(Note::OnlyFirstDatabase),

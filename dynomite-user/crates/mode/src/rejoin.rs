@@ -37,6 +37,12 @@ pub fn must_choose_again(cluster: &dyn ModeEnvironment, was_empty: bool) -> bool
     members.has_clusters_log && !members.are_most_lone(true)
 }
 
+/// Returns true if the node has other members, and they rule out the log or are all plain.
+pub fn has_plain_cluster(cluster: &dyn ModeEnvironment) -> bool {
+    let members = Members::of(cluster);
+    !cluster.topology().is_alone() && (members.order.is_some() || members.are_all_plain())
+}
+
 /// Ends plain replication at this node alone. Its keys stay, and count as foreign until they are merged or given up.
 pub fn end_plain(to_plain: &ToPlain) {
     let (cluster, shared) = (&*to_plain.cluster, to_plain.cluster.shared());

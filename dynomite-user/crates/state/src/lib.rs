@@ -24,6 +24,7 @@ mod lack;
 mod lagging_writes;
 mod lifecycle;
 mod log_switch;
+pub mod lone_writes;
 mod members;
 mod mode;
 mod peer_filter;

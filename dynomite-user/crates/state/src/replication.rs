@@ -13,6 +13,7 @@ use crate::fence::Fence;
 use crate::hints::Hints;
 use crate::hints::failed_keys::FailedKeys;
 use crate::jobs::Jobs;
+use crate::lone_writes::LoneWrites;
 use crate::mode::Mode;
 use crate::reads::Reads;
 use crate::write_pause::{PauseStatus, PauseStep, WritePause};
@@ -29,6 +30,7 @@ pub struct ReplicationState {
     pub hints: Hints,
     pub failed_keys: FailedKeys,
     pub reads: Reads,
+    pub lone_writes: LoneWrites,
     pub write_pause: WritePause,
     /// The bits of `MissingData`.
     pub(crate) lacks: AtomicU8,
@@ -46,6 +48,7 @@ impl ReplicationState {
         datastore: Arc<DatastoreHealth>,
     ) -> Self {
         ReplicationState {
+            lone_writes: LoneWrites::new(changes.clone()),
             changes,
             node,
             mode: Mode::new(fence.clone()),

@@ -29,6 +29,8 @@ pub struct Figures {
     pub unconfirmed: u64,
     /// Why links of this node are refused.
     pub mismatches: Vec<String>,
+    /// The keys and the deletions that this node has written alone, and that the cluster has not taken.
+    pub unmerged: [Option<String>; 2],
     /// The entries that only this node has, and those that only the replicas have that have diverged from it.
     pub diverged_entries: [u64; 2],
     /// The keys of other owners that the last cleanup has kept.
@@ -82,6 +84,8 @@ impl Figures {
             log: LogStatus::of(&info),
             is_excluded: number(&info["membership"], "excluded") > 0,
             unconfirmed: number(&info["membership"], "unconfirmed"),
+            unmerged: ["unmerged_keys", "unmerged_deletions"]
+                .map(|name| info["membership"][name].as_str().map(str::to_owned)),
             mismatches: mismatches.map(str::to_owned).collect(),
             diverged_entries: ["diverged_own_entries", "diverged_other_entries"].map(|name| number(&info["log"], name)),
             foreign_keys_kept: of_node("foreign_keys_kept"),

@@ -46,6 +46,7 @@ impl Heal for HealerThread {
     }
 
     fn accept_loss(&self) -> bool {
+        self.cluster.control.replication.lone_writes.accept_loss();
         self.cluster.ask_log(Command::AcceptLoss)
     }
 

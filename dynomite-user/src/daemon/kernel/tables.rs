@@ -8,6 +8,7 @@ use dynomite_protocol::{Command, Keys, Protocol, kernel_commands};
 use dynomite_ring::{NodeState, PeerId, Token, Topology};
 use dynomite_state::Control;
 use dynomite_state::fence::{EXCLUDED, MODE_UNKNOWN, RING_UNKNOWN};
+use dynomite_state::lone_writes::may_remove;
 
 use crate::config::Config;
 
@@ -39,7 +40,12 @@ pub(super) fn routing(config: &Config, control: &Control, topology: &Topology) -
         return Err("keys are moved between nodes".into());
     }
     let writes = control.kernel_may_write(topology);
-    Ok(KernelRouting { keys, commands: commands(config.protocol, writes) })
+    let mut commands = commands(config.protocol, writes);
+    if control.replication.lone_writes.is_recording() {
+        let recorded = kernel_commands(config.protocol).filter(|(_, command)| may_remove(command));
+        recorded.for_each(|(number, _)| commands.retain(|(_, row)| row.number != number));
+    }
+    Ok(KernelRouting { keys, commands })
 }
 
 /// Returns the command table of the kernel. `writes`: see `Control::kernel_may_write`.
@@ -183,6 +189,15 @@ mod tests {
         for name in ["mget", "keys", "hgetall", "blpop", "multi", "ping", "smembers", "lrange", "hscan"] {
             assert_eq!(knows(&alone, name), None, "{name}");
         }
+    }
+
+    #[test]
+    fn the_workers_get_the_deletions_of_a_node_that_has_begun_alone() {
+        let config = crate::config::check(ALONE).unwrap().config;
+        let control = Control::new(config.read_consistency, config.write_consistency, false, NodeState::Normal);
+        control.replication.lone_writes.set_recording(true);
+        let routing = routing(&config, &control, &members::topology(&config).unwrap()).unwrap();
+        assert_eq!(["set", "del", "hdel"].map(|name| knows(&routing, name).is_some()), [true, false, false]);
     }
 
     #[test]

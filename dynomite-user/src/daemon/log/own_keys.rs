@@ -1,8 +1,11 @@
-//! Gives the cluster the keys that a node has written as a plain node, after it had started empty and alone.
+//! Gives the cluster the deletions and the keys that a node has written as a plain node, after it had started empty and alone.
 //!
 //! The writer takes these keys for foreign, leaves the datastore alone, and passes calls to other replicas. So each key is
 //! restored through the log as a client would do it, and then the datastore is rebuilt. No order is known between a key's value
 //! here and another one in the cluster. If there is such a key, nothing is deleted, and an operator decides.
+//!
+//! The deletions go first, because the datastore has what clients have written behind them. They have times, so the leader's log
+//! can show whether the cluster has written the key later. Otherwise the key stays, and `admin check` names it.
 //!
 //! Clients wait meanwhile. Otherwise their next write would find no key in the cluster, and would create another value.
 
@@ -13,15 +16,18 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use dynomite_base::lock;
-use dynomite_log::Value;
-use dynomite_log::call::{Call, Caller, Level, Submission};
+use dynomite_base::stats::render::Section;
+use dynomite_log::call::{Call, Caller, Guard, Level, Submission};
+use dynomite_log::{Frames, Value, WRITTEN_LATER};
 use dynomite_mode::LogView;
 use dynomite_protocol::Database;
 use dynomite_protocol::resp::encode;
 use dynomite_replication::{Conversation, Environment as _};
 use dynomite_ring::{Shards, TokenSet};
 use dynomite_state::Phase;
+use dynomite_state::lone_writes::{Deletion, describe, is_key};
 
+use super::lone_note;
 use crate::daemon::cluster::Cluster;
 use crate::log_writer::Command;
 
@@ -33,14 +39,18 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const SCAN_STEP: &str = "200";
 /// A call takes no further key beyond this size.
 const CALL_BYTES: usize = 1 << 20;
-/// So many keys are named in the node's log.
+/// The leader searches its log once for so many deletions.
+const DELETIONS_MAX: usize = 1000;
+/// So many keys with other values are named in the node's log, and so many of them and of the deletions by `admin check`.
 const NAMED_MAX: u64 = 100;
+const REPORTED_MAX: usize = 10;
 
 struct Merge {
     cluster: Arc<Cluster>,
     view: LogView,
     calls: u64,
-    conflicts: u64,
+    /// The number of keys for which the cluster has other values, and the names of the first ones.
+    conflicts: (u64, Vec<Vec<u8>>),
 }
 
 /// A key with the arguments of its RESTORE.
@@ -50,15 +60,16 @@ struct Dumped {
     dump: Vec<u8>,
 }
 
-/// Returns at once. The merge begins when a writer has found the keys.
-pub fn merge(cluster: Arc<Cluster>, view: LogView) {
-    view.merges_keys.store(true, Ordering::Relaxed);
-    cluster.shared().fence.change(|fence| fence.merging_since = Some(cluster.now()));
-    let mut merge = Merge { cluster: cluster.clone(), view: view.clone(), calls: 0, conflicts: 0 };
+/// Returns at once. The merge begins when the node has the log. `is_certain`: false if the datastore has yet to say whether
+/// the node has begun alone.
+pub fn merge(cluster: Arc<Cluster>, view: LogView, is_certain: bool) {
+    let mut merge = Merge { cluster: cluster.clone(), view: view.clone(), calls: 0, conflicts: Default::default() };
+    merge.hold_clients(is_certain);
     let run = move || {
-        merge.run();
-        admit_clients(&merge.cluster);
-        merge.view.merges_keys.store(false, Ordering::Relaxed);
+        if is_certain || merge.awaits_note() {
+            merge.run();
+        }
+        merge.hold_clients(false);
     };
     if let Err(error) = std::thread::Builder::new().name("own-keys".to_owned()).spawn(run) {
         tracing::warn!("the keys that this node has written alone are not merged: {error}");
@@ -67,26 +78,152 @@ pub fn merge(cluster: Arc<Cluster>, view: LogView) {
     }
 }
 
+/// Adds the writes that the cluster has not taken.
+pub fn report(cluster: &Cluster, section: &mut Section) {
+    let state = cluster.shared().lone_writes.state();
+    let list = |count: u64, names: Vec<&[u8]>| {
+        let named: Vec<String> = names.into_iter().take(REPORTED_MAX).map(describe).collect();
+        let more = count.saturating_sub(named.len() as u64);
+        named.join(", ") + &if more > 0 { format!(" and {more} more") } else { String::new() }
+    };
+    let (count, names) = &state.conflicts;
+    if *count > 0 {
+        let names = list(*count, names.iter().map(Vec::as_slice).collect());
+        section.text("unmerged_keys", "keys that this node has written alone, and that have other values", names);
+        section.rare();
+    }
+    let deletions: Vec<&[u8]> = state.unmerged().collect();
+    if !deletions.is_empty() {
+        let names = list(deletions.len() as u64, deletions);
+        section.text("unmerged_deletions", "deletions that this node has served alone, and the cluster lacks", names);
+        section.rare();
+    }
+}
+
 fn admit_clients(cluster: &Cluster) {
-    cluster.shared().fence.change(|fence| fence.merging_since = None);
+    let fence = &cluster.shared().fence;
+    if fence.state().merging_since.is_some() {
+        fence.change(|fence| fence.merging_since = None);
+    }
 }
 
 impl Merge {
+    fn hold_clients(&self, holds: bool) {
+        self.view.merges_keys.store(holds, Ordering::Relaxed);
+        match holds {
+            true => self.cluster.shared().fence.change(|fence| fence.merging_since = Some(self.cluster.now())),
+            false => admit_clients(&self.cluster),
+        }
+    }
+
+    fn has_log(&self) -> bool {
+        self.cluster.shared().mode.phase() == Phase::Log
+    }
+
     fn is_foreign(&self) -> bool {
-        self.cluster.shared().mode.phase() == Phase::Log && lock(&self.view.status).has_foreign_keys
+        self.has_log() && lock(&self.view.status).has_foreign_keys
+    }
+
+    fn is_ready(&self) -> bool {
+        let status = lock(&self.view.status);
+        status.shards > 0 && status.obstacle.is_none()
+    }
+
+    /// Returns false if the node becomes plain first.
+    fn wait_until(&self, period: Duration, mut is_done: impl FnMut(&Merge) -> bool) -> bool {
+        while self.cluster.shared().mode.phase() != Phase::Plain {
+            if is_done(self) {
+                return true;
+            }
+            std::thread::sleep(period);
+        }
+        false
+    }
+
+    /// Returns true if the datastore, once it answers, says that the node has begun alone.
+    fn awaits_note(&self) -> bool {
+        let has_begun_alone = |merge: &Merge| lone_note::has_begun_alone(&merge.cluster);
+        let merges =
+            self.wait_until(RETRY, |merge| has_begun_alone(merge).is_some()) && has_begun_alone(self) == Some(true);
+        self.hold_clients(merges);
+        merges
     }
 
     fn run(&mut self) {
-        while !self.is_foreign() {
-            let is_ready = {
-                let status = lock(&self.view.status);
-                status.shards > 0 && status.obstacle.is_none()
-            };
-            if is_ready || self.cluster.shared().mode.phase() == Phase::Plain {
+        if !self.wait_until(POLL, Merge::has_log) {
+            return;
+        }
+        while let Err(error) = self.send_deletions() {
+            tracing::debug!("the deletions that this node has served alone are not merged yet: {error}");
+            if self.is_ready() {
+                admit_clients(&self.cluster);
+            }
+            std::thread::sleep(RETRY);
+            if !self.has_log() {
                 return;
             }
-            std::thread::sleep(POLL);
         }
+        if self.wait_until(POLL, |merge| merge.is_foreign() || merge.is_ready()) && self.is_foreign() {
+            self.send_keys();
+        }
+        self.hold_clients(false);
+        if self.wait_until(RETRY, Merge::is_ready) {
+            lone_note::end(&self.cluster);
+        }
+    }
+
+    fn send_deletions(&mut self) -> io::Result<()> {
+        let cluster = self.cluster.clone();
+        let lone_writes = &cluster.shared().lone_writes;
+        let mut open: Vec<(Vec<u8>, Deletion)> = lone_writes.state().deletions.clone().into_iter().collect();
+        open.retain(|(_, deletion)| *deletion != Deletion::Unmerged);
+        let database_of = |(name, _): &(Vec<u8>, Deletion)| Database::of_name(name).0;
+        for some in
+            open.chunk_by(|one, next| database_of(one) == database_of(next)).flat_map(|run| run.chunks(DELETIONS_MAX))
+        {
+            let unmerged = self.delete(database_of(&some[0]), some)?;
+            for name in unmerged.iter().take(NAMED_MAX as usize) {
+                tracing::warn!("the cluster does not take this node's deletion: {}", describe(name));
+            }
+            lone_writes.change(|state| {
+                some.iter().for_each(|(name, _)| _ = state.deletions.remove(name));
+                state.deletions.extend(unmerged.iter().map(|name| (name.to_vec(), Deletion::Unmerged)));
+                state.is_rewritten = true;
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns the names of the deletions that an operator must judge.
+    fn delete<'a>(&mut self, database: Database, all: &'a [(Vec<u8>, Deletion)]) -> io::Result<Vec<&'a [u8]>> {
+        let key = |name: &'a [u8]| Database::of_name(name).1;
+        let (keys, others): (Vec<_>, Vec<_>) = all.iter().partition(|(name, _)| is_key(name));
+        let mut unmerged: Vec<&[u8]> = others.into_iter().map(|(name, _)| &name[..]).collect();
+        let found =
+            self.execute(database, (false, Vec::new()), keys.iter().map(|(name, _)| [&b"EXISTS"[..], key(name)]))?;
+        let (has_wrong_clock, mut timed) = (lock(&self.view.status).has_wrong_clock, Vec::new());
+        for ((name, deletion), found) in keys.into_iter().zip(Value::of(&found).list()) {
+            match deletion {
+                _ if found.integer() == Some(0) => {}
+                Deletion::Whole(millis) if !has_wrong_clock => timed.push((&name[..], *millis)),
+                _ => unmerged.push(name),
+            }
+        }
+        let guards = timed.iter().map(|(name, millis)| Guard::deleted_at(name, *millis)).collect();
+        let replies =
+            self.execute(database, (true, guards), timed.iter().map(|(name, _)| [&b"UNLINK"[..], key(name)]))?;
+        let replies = Value::of(&replies);
+        for (at, (name, _)) in timed.iter().enumerate() {
+            match replies.list().get(at).filter(|_| replies.list().len() == timed.len()) {
+                Some(Value::Line(WRITTEN_LATER)) => tracing::debug!("the cluster has written {} later", describe(name)),
+                Some(reply) if reply.integer().is_some() => {}
+                _ => unmerged.push(name),
+            }
+        }
+        Ok(unmerged)
+    }
+
+    fn send_keys(&mut self) {
         while let Err(error) = self.send_all() {
             tracing::debug!("the keys that this node has written alone are not merged yet: {error}");
             std::thread::sleep(RETRY);
@@ -95,11 +232,12 @@ impl Merge {
             }
         }
         admit_clients(&self.cluster);
-        if self.conflicts > 0 {
+        if self.conflicts.0 > 0 {
+            self.cluster.shared().lone_writes.state().conflicts = self.conflicts.clone();
             return tracing::error!(
                 "the cluster has got the keys that this node has written alone, except {} for which it has other values; \
                  `dynomite admin rebuild` deletes those here",
-                self.conflicts
+                self.conflicts.0
             );
         }
         tracing::info!("the cluster has got all keys that this node has written alone");
@@ -112,7 +250,7 @@ impl Merge {
 
     fn send_all(&mut self) -> io::Result<()> {
         let mut own = self.cluster.datastore()?;
-        self.conflicts = 0;
+        self.conflicts = Default::default();
         own.send(&["FUNCTION", "LIST", "WITHCODE"])?;
         for library in Value::of(&own.receive_frame()?).list() {
             // The cluster keeps a library that it has.
@@ -145,10 +283,11 @@ impl Merge {
         let shards = Shards::of(&self.cluster.topology());
         for (one, reply) in dumped.iter().zip(Value::of(&replies).list()) {
             if !matches!(reply, Value::Line(b"+OK\r\n")) && !self.has_equal(database, one)? {
-                self.conflicts += 1;
-                if self.conflicts <= NAMED_MAX {
-                    let (key, number) = (one.key.escape_ascii(), database.number());
-                    tracing::warn!("the cluster does not take this node's value of '{key}' in database {number}");
+                self.conflicts.0 += 1;
+                if self.conflicts.0 <= NAMED_MAX {
+                    let name = database.name(&one.key).into_owned();
+                    tracing::warn!("the cluster does not take this node's value of {}", describe(&name));
+                    self.conflicts.1.push(name);
                 }
             } else if !shards.is_own(shards.of_token(self.cluster.token(&one.key))) {
                 // A rebuild deletes only keys of this node's shards.
@@ -163,20 +302,29 @@ impl Merge {
         Ok(Value::of(&replies).texts() == [&one.dump[..]])
     }
 
-    /// Executes commands at `dc_quorum`, and returns their replies as one array.
+    /// Executes commands that depend on the datastore's keys. After an operator's rebuild it has those of the cluster.
     fn call<'a, const WORDS: usize>(
         &mut self,
         database: Database,
         has_writes: bool,
         commands: impl IntoIterator<Item = [&'a [u8]; WORDS]>,
     ) -> io::Result<Vec<u8>> {
-        // After an operator's rebuild the datastore has the cluster's keys.
-        let log = self.cluster.log.as_ref().filter(|_| self.is_foreign()).ok_or(io::ErrorKind::Interrupted)?;
+        self.is_foreign().then_some(()).ok_or(io::ErrorKind::Interrupted)?;
+        self.execute(database, (has_writes, Vec::new()), commands)
+    }
+
+    /// Executes commands at `dc_quorum`, and returns their replies as one array.
+    fn execute<'a, const WORDS: usize>(
+        &mut self,
+        database: Database,
+        (has_writes, guards): (bool, Vec<Guard>),
+        commands: impl IntoIterator<Item = [&'a [u8]; WORDS]>,
+    ) -> io::Result<Vec<u8>> {
+        let log = self.cluster.log.as_ref().ok_or(io::ErrorKind::Interrupted)?;
         let (mut frames, mut replies) = (Vec::new(), Vec::new());
         let count = commands.into_iter().inspect(|words| encode::command(words, &mut frames)).count();
-        encode::array_head(count, &mut replies);
         if count == 0 {
-            return Ok(replies);
+            return Ok(b"*0\r\n".to_vec());
         }
         let call = Call {
             level: Level::Quorum,
@@ -184,6 +332,7 @@ impl Merge {
             needs_leader: true,
             has_writes,
             frames: frames.into(),
+            guards,
             timeout: CALL_TIMEOUT.as_millis() as u32,
             ..Call::default()
         };
@@ -192,7 +341,10 @@ impl Merge {
         *lock(&self.cluster.news.own_call) = Some((caller.number, sender));
         log.send(Command::Submit(vec![Submission::Call(caller, call, TokenSet::all())]));
         let outcome = answer.recv_timeout(2 * CALL_TIMEOUT).map_err(io::Error::other)?;
-        replies.extend_from_slice(&outcome.map_err(|failure| io::Error::other(failure.text()))?.frames);
+        let frames = outcome.map_err(|failure| io::Error::other(failure.text()))?.frames;
+        // A leader of an earlier release answers all guarded requests with one nil.
+        encode::array_head(Frames(&frames).count(), &mut replies);
+        replies.extend_from_slice(&frames);
         // If only some shards fail, their requests get the error.
         let is_failure = |reply: &Value<'_>| matches!(reply, Value::Line(line) if ["-ERR Dynomite:", "-ERR Peer:", "-ERR Storage:"].iter().any(|start| line.starts_with(start.as_bytes())));
         match Value::of(&replies).list().iter().any(is_failure) {

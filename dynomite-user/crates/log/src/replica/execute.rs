@@ -203,7 +203,10 @@ impl Replica {
         let mut requests = Vec::with_capacity(expected);
         flight.batch.reserve(call.frames.len(), expected);
         flight.written.reserve(if call.has_writes { 24 * expected } else { 0 });
-        if !call.guards.iter().all(|guard| cx.watches.holds(guard, cx.now)) {
+        let refused_deletions = self.refused_deletions(&call);
+        let refusal =
+            |request: &Request<'_>| refused_deletions.as_ref()?.get(&*call.database().name(request.key?)).copied();
+        if refused_deletions.is_none() && !call.guards.iter().all(|guard| cx.watches.holds(guard, cx.now)) {
             return Running {
                 job,
                 requests: vec![Planned::Known(b"*-1\r\n")],
@@ -243,6 +246,7 @@ impl Replica {
                     }
                     Planned::Exec
                 }
+                Ok((request, _)) if refusal(request).is_some() => Planned::Known(refusal(request).unwrap_or_default()),
                 Ok(_) if has_write && flight.write_error.is_some() => {
                     flight.batch.push_words(&[b"PING"]);
                     Planned::Passed

@@ -99,6 +99,7 @@ impl Replica {
             questions: Default::default(),
             eviction: Default::default(),
             audit: Default::default(),
+            marks: Default::default(),
             samples: Default::default(),
             retirement: Default::default(),
         };

@@ -207,6 +207,9 @@ impl Coordinator {
         ) {
             self.count(request);
         }
+        if !matches!(route, Route::Refused(_) | Route::Redirect(_) | Route::Unsplittable(_) | Route::Unavailable) {
+            self.record_deletion(client, request, false, effects);
+        }
         if matches!(route, Route::OnlyReplica(..) | Route::Split(_) | Route::Replicas)
             && self.control.replication.reads.is_wanted()
             && request.command.kind == Kind::Read

@@ -104,6 +104,24 @@ impl Coordinator {
         }
     }
 
+    /// Keeps the deletions of a node that has begun alone, for its cluster. `is_queued`: the request is in a transaction.
+    #[inline]
+    pub(crate) fn record_deletion(
+        &self,
+        client: ClientId,
+        request: &Request<'_>,
+        is_queued: bool,
+        effects: &impl Effects,
+    ) {
+        let lone_writes = &self.control.replication.lone_writes;
+        if lone_writes.is_recording()
+            && !self.has_log()
+            && let Some(Some(state)) = self.clients.get(client.0 as usize)
+        {
+            lone_writes.record(request, state.session.database(), (!is_queued).then(|| effects.epoch_micros() / 1000));
+        }
+    }
+
     /// Counts the keys of a request that was sampled, here or by the kernel.
     pub fn count_sample(&mut self, request: &Request<'_>, now: Moment, effects: &impl Effects) {
         self.sample_for_memory(request, now);

@@ -58,6 +58,7 @@ impl Coordinator {
         }
         if state.begun.enqueue(request, reply) {
             self.count(request);
+            self.record_deletion(client, request, true, effects);
         } else {
             self.stats.bump(Stat::client_refused_commands);
         }

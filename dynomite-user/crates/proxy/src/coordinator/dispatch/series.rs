@@ -89,6 +89,7 @@ impl Coordinator {
         let last = requests.last()?.0.command;
         for (request, _) in requests {
             self.count(request);
+            self.record_deletion(client, request, false, effects);
             self.sample(request, now, effects);
             if way == Way::Datastore && request.command.kind == Kind::Write {
                 kind = Kind::Write;
