@@ -128,3 +128,26 @@ fn lost_writes_are_a_problem_until_a_restore_or_an_acceptance() {
         until("the cluster is healthy", || admin(host, "check").0 == Some(0) && sizes(&cluster) == [size; 3]);
     }
 }
+
+#[test]
+fn a_failed_sync_is_reported_and_loses_no_write() {
+    let directory = tempfile::tempdir().unwrap();
+    let shape = Shape::log(1, 3, 1).line("log_bytes_max: 2MB");
+    let Some(cluster) = start_newest(shape.line(&format!("hints_directory: {}", directory.path().display()))) else {
+        return;
+    };
+    let node = &cluster.members[2].node;
+    // The log's next file begins under this name. A device takes every write, and refuses a sync.
+    let next = directory.path().join(format!("log-dc0-rack2-{}/new", cluster.members[2].place.token));
+    until("the next file is a device", || std::os::unix::fs::symlink("/dev/null", &next).is_ok());
+    let mut rounds = 0;
+    until("the node reports the failure", || {
+        write(&cluster, &format!("k{rounds}-"), 10, &"x".repeat(15_000));
+        rounds += 1;
+        node.log().contains("a file cannot be synced")
+    });
+    until("the node does not trust its files", || node.log().contains("this node votes as a new replica"));
+    cluster.until_led();
+    write(&cluster, "after", 10, "1");
+    assert_eq!(sizes(&cluster), [10 * rounds + 10; 3]);
+}
