@@ -27,6 +27,7 @@ mod log_histories;
 mod log_large_keys;
 mod log_losses;
 mod log_outages;
+mod log_readiness;
 mod log_refusals;
 mod log_removals;
 mod log_rings;

@@ -57,6 +57,8 @@ mod pace;
 #[cfg(test)]
 mod planned;
 mod progress;
+#[cfg(test)]
+mod readiness;
 mod ring;
 #[cfg(test)]
 mod saves;

@@ -29,6 +29,8 @@ documents! {
         certificates: Vec<String>,
         /// The node has a directory for its state, and so keeps its tokens after a move.
         keeps_state: bool,
+        /// The fault with which the node stays ready, because no other node serves more.
+        limitation: Option<String>,
     }
     /// `/v1/datastore`. `memory_bytes_max` is 0 without a limit.
     struct Datastore { keys: u64, memory_bytes: u64, memory_bytes_max: u64, evicts: bool }

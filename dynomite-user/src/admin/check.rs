@@ -69,6 +69,7 @@ pub fn judge(members: &[MemberRow]) -> api::Check {
     }
     ring(&reports, &mut found);
     replication(&reports, &mut found);
+    limitations(&reports, &mut found);
     clocks(&reports, &mut found);
     balance(&reports, &mut found);
     let versions: BTreeSet<&str> = reports.iter().map(|(_, report)| report.figures.version.as_str()).collect();
@@ -258,6 +259,17 @@ fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
     }
 }
 
+/// Names the faults with which nodes stay ready, unless a more exact finding does.
+fn limitations(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
+    for (member, report) in reports {
+        let address = member.address();
+        let is_named = found.0.iter().any(|one| one.level == "problem" && one.subject == address);
+        if let Some(limitation) = report.server.limitation.as_ref().filter(|_| !is_named) {
+            found.problem(&address, format!("the node is {limitation}"), "read the node's log, and remove that cause");
+        }
+    }
+}
+
 /// Names the nodes whose clocks are wrong. If no majority says which those are, it names all that differ from a replica.
 fn clocks(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
     const ACTION: &str = "synchronize the clocks of the hosts, for example by NTP";
@@ -386,6 +398,9 @@ mod tests {
         );
         finds("PROBLEM  b:1: its state is STANDBY", |report| report.state = "STANDBY".into());
         finds("PROBLEM  b:1: the node is not ready: a b;", |report| report.server.not_ready.push("a\nb".into()));
+        finds("PROBLEM  b:1: the node is ready, but x", |report| {
+            report.server.limitation = Some("ready, but x".into());
+        });
         finds("PROBLEM  b:1: its ring differs from that of a:1", |report| report.ring[1].tokens.push(5));
         finds("PROBLEM  b:1: the node does not reach a:1", |report| report.ring[0].member.up = false);
         finds("PROBLEM  b:1: its datastore uses 900 B of 1000 B", |report| {

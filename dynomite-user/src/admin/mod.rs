@@ -162,12 +162,15 @@ impl Admin {
             (self.control.node.is_stopping(), "the node is about to stop"),
             (self.control.node.state() != NodeState::Normal, "the node's state is not NORMAL"),
         ];
-        let datastore = &self.control.datastore;
+        let (datastore, mode) = (&self.control.datastore, &self.control.replication.mode);
         let required = datastore.missing_commands().required;
         let denied = (!required.is_empty()).then(|| format!("the datastore denies {}", required.join(" ")));
         let reasons = reasons.into_iter().filter_map(|(is_so, why)| is_so.then_some(why));
-        let reasons = reasons.chain(datastore.fault().map(DatastoreFault::text)).map(str::to_owned);
-        reasons.chain(denied).chain(self.control.replication.mode.trouble()).collect()
+        // The log knows the cause of its own fault, and whether other nodes serve more.
+        let (is_shared, impairment) = (mode.limitation().is_some(), mode.impairment());
+        let fault = datastore.fault().filter(|fault| *fault != DatastoreFault::Log || impairment.is_none());
+        let own = impairment.into_iter().chain(denied).filter(|_| !is_shared);
+        reasons.chain(fault.map(DatastoreFault::text)).map(str::to_owned).chain(own).chain(mode.trouble()).collect()
     }
 
     fn is_datastore_away(&self) -> bool {

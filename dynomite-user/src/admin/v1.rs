@@ -48,6 +48,7 @@ pub fn server(admin: &Admin, _: &HttpRequest) -> Handled {
         clients_of_replaced: admin.control.node.predecessors.clients(),
         log_level: admin.log.level(),
         keeps_state: admin.control.members.verifier.profile().has_directory,
+        limitation: admin.control.replication.mode.limitation(),
         certificates: admin.service.iter().flat_map(|service| service.certificates()).collect(),
     })
 }

@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use dynomite_base::Clock;
 use dynomite_log::call::{Caller, Failure, Outcome, Submission};
-use dynomite_log::{Limits, NodeId, Remainder, Ring, Settings, Status, Vector, Writer};
+use dynomite_log::{Limits, NodeFacts, NodeId, Remainder, Ring, Settings, Status, Vector, Writer};
 use dynomite_ring::{TokenSet, Topology};
 use dynomite_state::WriteTracker;
 use mio::{Poll, Waker};
@@ -23,6 +23,7 @@ pub trait Surroundings: Send {
     fn changed_ring(&mut self, next: Option<Arc<Topology>>) -> Option<(NodeId, Ring)>;
     fn limits(&self) -> Limits;
     fn is_willing(&self) -> bool;
+    fn facts(&self) -> NodeFacts;
     /// Returns true if another process serves for this node.
     fn is_replaced(&self) -> bool;
     /// Returns true while a process that this one has replaced serves clients.

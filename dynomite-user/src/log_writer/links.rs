@@ -121,6 +121,11 @@ impl Links {
         let (has_bytes, read) = link.pipe.read(is_closed, now);
         if let Err(error) = self.receive(index, has_bytes, writer, now).and(read) {
             tracing::debug!("a link of the log is closed: {error}");
+            if let (io::ErrorKind::ConnectionRefused, Some(id)) =
+                (error.kind(), self.links.get(index).and_then(|link| link.dialled))
+            {
+                writer.on_refused(id);
+            }
             self.close(index, writer);
         }
         has_bytes

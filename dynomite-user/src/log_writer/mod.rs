@@ -247,6 +247,7 @@ impl Thread {
         let (limits, room) = (self.surroundings.limits(), self.files.as_ref().map_or(u64::MAX, Files::room));
         self.writer.set_limits(Limits { disk: limits.disk.min(room), ..limits });
         self.writer.set_willing(self.surroundings.is_willing());
+        self.writer.set_facts(self.surroundings.facts());
         self.writer.set_predecessor(self.surroundings.has_predecessor());
         // Until it has the claim, another process speaks for this node.
         if self.claim.is_some() || self.stage == Stage::Closed {

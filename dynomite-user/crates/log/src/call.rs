@@ -10,6 +10,7 @@ use dynomite_ring::{PeerId, TokenSet};
 use serde::{Deserialize, Serialize};
 
 pub use crate::effect::forms::needs_leader;
+use crate::version::Version;
 
 /// The reply to a blocking command whose wait ends with the log. The command has taken nothing.
 pub const ENDED: &[u8] = b"-ERR Dynomite: the cluster has changed to plain replication; send the command again\r\n";
@@ -159,20 +160,37 @@ pub enum Failure {
     Unlogged,
     /// The call was not executed, because earlier writes are still on their way to the replicas.
     SlowLinks,
+    /// The call was not executed, because no replica has a datastore that answers.
+    NoDatastore,
+    /// The call was not executed, because the datastores refuse the log's own commands.
+    BatchRefused,
+    /// The call was not executed, because the datastores lack data, or have wrong clocks.
+    DatastoreUnfit,
+    /// The call was not executed, because it has waited in a replica's queue until its deadline.
+    Lagging,
 }
 
 impl Failure {
     pub(crate) fn is_not_executed(self) -> bool {
-        matches!(
+        !matches!(self, Failure::Unconfirmed | Failure::PeerLost | Failure::DatastoreLost | Failure::Unlogged)
+    }
+
+    /// Returns true if the call was not executed, and a later attempt may succeed.
+    pub(crate) fn is_transient(self) -> bool {
+        self.is_not_executed() && !matches!(self, Failure::NoDatabase | Failure::KeyRefused)
+    }
+
+    /// Returns the nearest failure that the messages of this version have.
+    pub(crate) fn in_version(self, version: Version) -> Failure {
+        let is_newer = matches!(
             self,
-            Failure::NoReplica
-                | Failure::NoLeader
-                | Failure::LogFull
-                | Failure::DiskFailed
-                | Failure::NoDatabase
-                | Failure::KeyRefused
-                | Failure::SlowLinks
-        )
+            Failure::SlowLinks
+                | Failure::NoDatastore
+                | Failure::BatchRefused
+                | Failure::DatastoreUnfit
+                | Failure::Lagging
+        );
+        if is_newer && version < Version::HISTORIES { Failure::NoReplica } else { self }
     }
 
     /// Returns a failure that leaves open whether the call was executed.
@@ -196,6 +214,14 @@ impl Failure {
             }
             Failure::PeerLost => "Peer: Peer Node refused connection",
             Failure::DatastoreLost => "Storage: Datastore refused connection",
+            Failure::NoDatastore => "Storage: Datastore refused connection (no datastore of the key answers)",
+            Failure::BatchRefused => {
+                "Storage: The datastores refuse the commands of the replication log, so nothing is executed"
+            }
+            Failure::DatastoreUnfit => {
+                "Storage: No datastore of the key is complete and current, so nothing is executed"
+            }
+            Failure::Lagging => "Storage: The datastore is busy or lacks earlier writes, so nothing is executed",
             Failure::KeyRefused => "Dynomite: The leader's datastore refuses the value of a key; see that node's log",
             Failure::NoDatabase => {
                 "Dynomite: A replica does not serve this database; give all nodes the same `databases`"

@@ -61,7 +61,7 @@ impl ExecutedCalls {
     pub fn retract(&mut self) {
         for answer in self.senders.values_mut().flat_map(|sender| sender.answers.values_mut()) {
             if let Some(Message::Answer { outcome, .. }) = answer {
-                *outcome = Err(Failure::Unconfirmed);
+                *outcome = Err(Failure::Unlogged);
             }
         }
     }

@@ -16,6 +16,7 @@
 //! | `clocks`, `stamps` | the time that orders concurrent writes |
 //! | `history`, `identity`, `phase`, `key_counts`, `loss` | whose data count, and what a datastore is good for |
 //! | `election` | the leader of a datacenter, and its decisions |
+//! | `fault`, `health`, `status` | what keeps a replica from serving, and what operators see |
 //! | `shard`, `members`, `view`, `context`, `writer` | the replicas of one shard, and all shards of a node |
 //! | `message`, `outbox`, `peers`, `record`, `encoding`, `version` | the wire and the disk |
 
@@ -30,6 +31,8 @@ mod election;
 mod encoding;
 mod entry;
 mod executed;
+mod fault;
+mod health;
 mod history;
 mod identity;
 mod key_counts;
@@ -65,6 +68,7 @@ mod writer;
 pub use batch::Frames;
 pub use clocks::DIFFERENCE_MAX as CLOCK_DIFFERENCE_MAX;
 pub use effect::{FUNCTIONS, Value};
+pub use fault::NodeFacts;
 pub use loss::Loss;
 #[cfg(feature = "testing")]
 pub use marker::may_have_wrong_keys;
@@ -75,6 +79,6 @@ pub use record::FilePiece;
 pub use recorder::bare_libraries;
 pub use replica::{Left, Remainder, WRITTEN_LATER};
 pub use settings::{Limits, Settings};
-pub use status::{Counts, PeerLag, Status};
+pub use status::{Counts, Impairment, PeerLag, Status};
 pub use version::Version;
 pub use writer::{EndTimer, EndsLog, FileChange, Output, Writer};

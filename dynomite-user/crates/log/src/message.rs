@@ -10,6 +10,7 @@ use crate::call::{Call, Outcome};
 use crate::clocks::Reading;
 use crate::encoding::{LENGTH_BYTES, set_length, split_framed, write_value};
 use crate::entry::{Base, Entry, Term};
+use crate::fault::Fault;
 use crate::history::{Offer, Span};
 use crate::key_counts::{Class, KeyCounts};
 use crate::loss::Loss;
@@ -126,7 +127,7 @@ pub(crate) enum Message {
     },
 
     /// Replaces `Report`.
-    FullReport(Box<Report>, Box<History>),
+    FullReport(Box<Report>, Option<Box<History>>, Option<Fault>),
     /// A vote that counts when the candidate has logged these entries.
     VoteAfter {
         term: Term,
@@ -184,24 +185,22 @@ impl Message {
 
     /// Returns the form in which this version sends a report.
     pub fn report(mut report: Report, version: Version) -> Message {
-        if report.fitness == Fitness::ReadOnly && version < Version::HISTORIES {
+        if version >= Version::HISTORIES {
+            let history = report.replica.as_mut().map(|one| Box::new(std::mem::take(&mut one.history)));
+            let fault = report.fault.take();
+            return Message::FullReport(Box::new(report), history, fault);
+        }
+        if report.fitness == Fitness::ReadOnly {
             report.fitness = Fitness::Unable;
         }
-        match report
-            .replica
-            .as_mut()
-            .filter(|_| version >= Version::HISTORIES)
-            .map(|one| std::mem::take(&mut one.history))
-        {
-            Some(history) => Message::FullReport(Box::new(report), Box::new(history)),
-            None => Message::Report(Box::new(report)),
-        }
+        Message::Report(Box::new(report))
     }
 
     /// Returns a report of any version as `Report`, and other messages as they are.
     pub fn received(self) -> Message {
-        let Message::FullReport(mut report, history) = self else { return self };
-        report.replica.iter_mut().zip([*history]).for_each(|(replica, history)| replica.history = history);
+        let Message::FullReport(mut report, history, fault) = self else { return self };
+        report.replica.iter_mut().zip(history).for_each(|(replica, history)| replica.history = *history);
+        report.fault = fault;
         Message::Report(report)
     }
 }
@@ -235,6 +234,9 @@ pub(crate) struct Report {
     pub replica: Option<ReplicaReport>,
     /// The replicas that the sender hears directly.
     pub hears: Vec<NodeId>,
+    /// It is `None` unless the report has come as `Message::FullReport`.
+    #[serde(skip)]
+    pub fault: Option<Fault>,
 }
 
 /// How far a node is with giving up the log.

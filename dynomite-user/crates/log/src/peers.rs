@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 
+use crate::fault::{Fault, LASTING};
 use crate::message::{Fitness, ReplicaReport, Report};
 use crate::outbox::Load;
 use crate::position::NodeId;
@@ -28,6 +29,8 @@ struct Peer {
     heard: Option<Moment>,
     report: Report,
     reported: Option<Moment>,
+    /// When its host has last refused a connection, so that no process was running there.
+    refused_at: Option<Moment>,
 }
 
 #[derive(Clone, Default)]
@@ -39,10 +42,19 @@ fn is_recent(at: Option<Moment>, now: Moment) -> bool {
     at.is_some_and(|at| now.since(at) < HEARD_FOR)
 }
 
+fn is_lasting(at: Option<Moment>, now: Moment) -> bool {
+    at.is_some_and(|at| now.since(at) < LASTING)
+}
+
 impl Peers {
     pub fn link(&mut self, id: NodeId, now: Moment) {
         let peer = self.peers.entry(id).or_default();
         (peer.linked_at, peer.is_deaf, peer.load, peer.piece_at) = (Some(now), false, Load::Free, None);
+        peer.refused_at = None;
+    }
+
+    pub fn on_refused(&mut self, id: NodeId, now: Moment) {
+        self.peers.entry(id).and_modify(|peer| peer.refused_at = Some(now));
     }
 
     /// The last link to the node is lost. Its last report stays, because the log is kept for it.
@@ -207,6 +219,23 @@ impl Peers {
 
     pub fn set_unable(&mut self, id: NodeId) {
         self.peers.entry(id).or_default().report.fitness = Fitness::Unable;
+    }
+
+    /// Returns the last report of a node that probably runs. It outlasts a break of the link.
+    pub fn lasting_report(&self, id: NodeId, now: Moment) -> Option<&Report> {
+        let peer = self.peers.get(&id)?;
+        let is_current = is_lasting(peer.reported, now) || peer.reported.is_some() && is_recent(peer.heard, now);
+        (is_current && (peer.refused_at < peer.reported || peer.heard.is_some())).then_some(&peer.report)
+    }
+
+    pub fn fault(&self, id: NodeId, now: Moment) -> Option<Fault> {
+        self.lasting_report(id, now)?.fault
+    }
+
+    /// Returns true if a node has reported to this process, and may now run behind a partition.
+    pub fn is_silent(&self, id: NodeId, now: Moment) -> bool {
+        let may_run = |peer: &Peer| peer.reported.is_some() && !is_lasting(peer.refused_at, now);
+        self.peers.get(&id).is_some_and(may_run) && self.lasting_report(id, now).is_none()
     }
 
     /// Returns the last report of a replica, however old it is.

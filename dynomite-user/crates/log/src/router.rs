@@ -25,11 +25,12 @@ use crate::batch::each_request;
 use crate::call::{Call, Caller, Failure, Outcome, Replies};
 use crate::context::{Context, Event};
 use crate::effect::name_in;
+use crate::fault::Fault;
+use crate::health;
 use crate::message::{Message, Route, WaitStep};
 use crate::outbox::Load;
 use crate::position::{NodeId, Vector};
 use crate::replica::{Job, Replica};
-use crate::version::Version;
 use acknowledged::Acknowledged;
 use choice::{Choice, choose};
 use task::{Blocking, Sender, State, Task};
@@ -58,8 +59,8 @@ pub struct Router {
     pub jobs: VecDeque<Job>,
     /// The scripts that other nodes have got on their present links.
     scripts_sent: BTreeSet<(NodeId, Sha)>,
-    /// Why this node has no replica.
-    pub failure: Option<Failure>,
+    /// This node has no replica, because its files cannot be written.
+    pub has_failed_disk: bool,
     retries_at: Moment,
     has_waiting: bool,
 }
@@ -211,7 +212,7 @@ impl Router {
                     since,
                     deadline,
                     search: Default::default(),
-                    failure: Failure::NoReplica,
+                    failure: Failure::Lagging,
                 });
                 return task.state = State::Here;
             }
@@ -244,19 +245,16 @@ impl Router {
             self.acknowledged.add(task.call.level, &applied);
         }
         // The client learns the cause that its operator can remove.
-        let outcome = outcome.map_err(|failure| match failure {
-            Failure::SlowLinks if cx.version < Version::HISTORIES => Failure::NoReplica,
-            _ if self.failure != Some(Failure::DiskFailed) => failure,
-            Failure::NoReplica | Failure::NoLeader => Failure::DiskFailed,
-            Failure::Unconfirmed | Failure::PeerLost | Failure::DatastoreLost => Failure::Unlogged,
-            other => other,
-        });
+        let outcome = outcome.map_err(|failure| health::explain(failure, cx));
         match task.sender {
             Sender::Worker(caller) => {
                 cx.counts.calls_failed += u64::from(outcome.is_err());
                 cx.out.answers.push((caller, outcome));
             }
-            Sender::Node(node, id) => self.reply(&task, (node, id), Message::Answer { id, outcome, applied }, cx),
+            Sender::Node(node, id) => {
+                let outcome = outcome.map_err(|failure| failure.in_version(cx.version));
+                self.reply(&task, (node, id), Message::Answer { id, outcome, applied }, cx);
+            }
         }
     }
 
@@ -309,9 +307,7 @@ impl Router {
             let goes_on = match &outcome {
                 Ok(replies) => is_empty(replies) && (!is_from_home || blocking.end.is_some() || blocking.is_recalled),
                 // An attempt that may have taken an element ends with an error.
-                Err(failure) => {
-                    matches!(failure, Failure::NoReplica | Failure::NoLeader | Failure::LogFull | Failure::SlowLinks)
-                }
+                Err(failure) => failure.is_transient(),
             };
             blocking.has_waited |= outcome.is_ok();
             match blocking.end(cx.now) {
@@ -387,7 +383,7 @@ impl Router {
 
     /// The last records are lost. A commit among them has counted this replica, so the replies that are kept here are not certain.
     pub fn on_disk_failed(&mut self, cx: &mut Context) {
-        self.failure = Some(Failure::DiskFailed);
+        (self.has_failed_disk, cx.view.fault) = (true, Some(Fault::DiskFailed));
         cx.calls.retract();
         for number in std::mem::take(&mut self.applying) {
             self.finish(number, Err(Failure::Unconfirmed), Vector::default(), cx);

@@ -14,6 +14,8 @@ use dynomite_ring::TokenSet;
 
 use crate::call::{Call, Caller};
 use crate::context::Context;
+use crate::fault::Fault;
+use crate::health::Monitor;
 use crate::members::Ring;
 use crate::message::{Envelope, Fitness, Message, Report};
 use crate::peers::REPORT_PERIOD;
@@ -21,7 +23,7 @@ use crate::position::{NodeId, Vector};
 use crate::record::Recovered;
 use crate::replica::Replica;
 use crate::router::Router;
-use crate::status::Counts;
+use crate::status::{Counts, Impairment};
 
 /// The shard wakes so often while its replica has no leader, or is not ready.
 const BUSY_PERIOD: Duration = Duration::from_millis(10);
@@ -35,6 +37,7 @@ pub struct Shard {
     pub replica: Option<Replica>,
     /// When `advance` must be called.
     pub wakes_at: Moment,
+    monitor: Monitor,
     owners: Vec<NodeId>,
     used_until: Moment,
     reports: u64,
@@ -46,7 +49,9 @@ pub struct Shard {
 impl Shard {
     pub fn new(cx: Context) -> Shard {
         let (router, replica, wakes_at, owners, used_until, reports, reports_at, reported) = Default::default();
-        let mut shard = Shard { cx, router, replica, wakes_at, owners, used_until, reports, reports_at, reported };
+        let monitor = Monitor::default();
+        let mut shard =
+            Shard { cx, router, replica, wakes_at, monitor, owners, used_until, reports, reports_at, reported };
         shard.set_ring(shard.cx.ring.clone());
         shard
     }
@@ -73,7 +78,7 @@ impl Shard {
     /// Starts the replica from the files of this shard, or of one that it was part of.
     pub fn open(&mut self, recovered: Recovered) {
         self.replica = Some(Replica::open(recovered, &mut self.cx));
-        self.router.failure = None;
+        self.router.has_failed_disk = false;
         self.find_members();
     }
 
@@ -276,7 +281,29 @@ impl Shard {
         self.replica.as_ref().map_or(Fitness::Unable, |replica| replica.fitness(&self.cx))
     }
 
+    fn find_fault(&mut self) -> Option<Fault> {
+        let cx = &self.cx;
+        let Some(replica) = &self.replica else {
+            let is_failed = self.router.has_failed_disk;
+            return self.monitor.observe(Some(is_failed.then_some(Fault::DiskFailed)?), &[], cx);
+        };
+        let conditions = [
+            (Fault::LogFull, replica.is_full(cx)),
+            (Fault::NoLeader, replica.election().leader(cx).is_none()),
+            (Fault::SlowLinks, cx.is_congested()),
+        ];
+        self.monitor.observe(replica.fault(cx), &conditions, cx)
+    }
+
+    /// Returns the fault of a shard that this node owns, and how operators see it.
+    pub fn impairment(&self) -> Option<(Fault, Impairment)> {
+        let fault = self.cx.fault.filter(|_| self.cx.members.is_owner(self.cx.id))?;
+        let detail = self.replica.as_ref().and_then(|replica| replica.why_unable(&self.cx));
+        Some((fault, fault.describe(detail, self.monitor.is_shared(fault, &self.cx))))
+    }
+
     pub fn send_reports(&mut self) {
+        self.cx.view.fault = self.find_fault();
         (self.reports_at, self.reported) = (self.cx.now + REPORT_PERIOD, (self.fitness(), self.is_gone()));
         let asked = self.asked();
         let asking: Vec<NodeId> = self.cx.peers.asking(self.cx.now).filter(|id| !asked.contains(id)).collect();
@@ -310,6 +337,7 @@ impl Shard {
             members: cx.members.replicas().map(|member| member.id).filter(is_listed).collect(),
             hears: heard.filter(|_| cx.members.is_replica(to)).collect(),
             replica,
+            fault: cx.fault,
         };
         let report = Message::report(report, cx.version);
         if let Some(relay) = cx.peers.next_hop(to, cx.now).filter(|hop| *hop != to) {

@@ -65,8 +65,17 @@ pub struct PeerLag {
     pub age: Duration,
 }
 
+/// The fault that keeps a node from serving every request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Impairment {
+    pub cause: String,
+    /// The words before the cause if the node stays ready, because no other one serves more.
+    pub readiness: Option<&'static str>,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
+    pub impairment: Option<Impairment>,
     /// Why this node's datastore must not be read. `None`: it may.
     pub obstacle: Option<String>,
     /// Why this node serves only reads. No other replica of the datacenter takes writes either.

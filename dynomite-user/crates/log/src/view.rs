@@ -9,6 +9,7 @@ use dynomite_ring::TokenSet;
 
 use crate::clocks::Clocks;
 use crate::effect::FUNCTIONS;
+use crate::fault::{Fault, NodeFacts};
 use crate::members::{Member, Members, Ring};
 use crate::message::{Content, ReplicaReport};
 use crate::outbox::Load;
@@ -35,6 +36,9 @@ pub struct View {
     pub clocks: Clocks,
     /// False while the node stops, or its state forbids it to serve.
     pub is_willing: bool,
+    pub facts: NodeFacts,
+    /// This node's fault, as in its last report.
+    pub fault: Option<Fault>,
     /// The links are about to be closed, so new calls of this node wait.
     pub is_closing: bool,
     /// The replica ends after that.

@@ -35,6 +35,7 @@ use smallvec::SmallVec;
 
 use crate::call::{Caller, Outcome};
 use crate::context::Context;
+use crate::fault::NodeFacts;
 use crate::members::Ring;
 use crate::message::Envelope;
 use crate::position::NodeId;
@@ -42,7 +43,7 @@ use crate::record::{FilePiece, Segment};
 use crate::replica::Replica;
 use crate::settings::{Limits, Settings};
 use crate::shard::Shard;
-use crate::status::Status;
+use crate::status::{Impairment, Status};
 use crate::version::{Negotiation, Version};
 use crate::view::View;
 pub use ending::{EndTimer, EndsLog};
@@ -144,6 +145,12 @@ impl Writer {
     pub fn set_willing(&mut self, is_willing: bool) {
         if self.cx.is_willing != (is_willing && !self.cx.is_closing) {
             self.set_all(|view| view.is_willing = is_willing && !view.is_closing);
+        }
+    }
+
+    pub fn set_facts(&mut self, facts: NodeFacts) {
+        if self.cx.facts != facts {
+            self.set_all(|view| view.facts = facts);
         }
     }
 
@@ -291,6 +298,17 @@ impl Writer {
             _ => None,
         };
         status.obstacle = missing.map(str::to_owned).or(status.obstacle);
+        status.impairment = self.impairment(status.obstacle.as_deref());
         status
+    }
+
+    /// A node stays ready only if the faults of all its shards are shared, and explain its obstacle.
+    fn impairment(&self, obstacle: Option<&str>) -> Option<Impairment> {
+        let all = self.shards.values().filter_map(Shard::impairment);
+        match (all.min_by_key(|(fault, one)| (one.readiness.is_some(), *fault)), obstacle) {
+            (Some((fault, worst)), _) if fault.stops_replica() => Some(worst),
+            (_, Some(why)) => Some(Impairment { cause: why.to_owned(), readiness: None }),
+            (worst, None) => worst.map(|(_, worst)| worst),
+        }
     }
 }

@@ -149,8 +149,7 @@ impl NodeOfLog {
             (handover.is_needed, handover.is_drained) = (status.is_needed, status.is_drained);
             handover.holds_shards = status.shards_held > 0;
         });
-        let limitation = status.write_refusal.as_ref().map(|why| format!("{} {why}", Status::READ_ONLY));
-        self.cluster.shared().mode.set_limitation(limitation);
+        self.cluster.shared().mode.set_impairment(status.impairment.clone().map(|one| (one.cause, one.readiness)));
         self.cluster.verifier().set_log_version(status.version.number());
         *lock(&self.view.status) = status;
     }

@@ -54,7 +54,8 @@ struct Choice {
     /// The first reason against the log. While the node is plain, it is the present one.
     objection: Option<String>,
     trouble: Option<String>,
-    limitation: Option<String>,
+    /// The fault that keeps the log from serving every request, and the words before it if the node stays ready.
+    impairment: Option<(String, Option<&'static str>)>,
     /// While the node is plain: the fingerprint of the ring with which it is ready for the log.
     offer: Option<u64>,
     /// While the node enters the log: its generation, once all members are prepared.
@@ -158,13 +159,19 @@ impl Mode {
         lock(&self.choice).trouble.clone()
     }
 
-    /// Returns what a ready node cannot serve, because no other replica can.
-    pub fn limitation(&self) -> Option<String> {
-        lock(&self.choice).limitation.clone().filter(|_| self.has_log())
+    /// Returns what keeps the log from serving every request.
+    pub fn impairment(&self) -> Option<String> {
+        lock(&self.choice).impairment.as_ref().filter(|_| self.has_log()).map(|(cause, _)| cause.clone())
     }
 
-    pub fn set_limitation(&self, text: Option<String>) {
-        lock(&self.choice).limitation = text;
+    /// Returns that impairment in a sentence if the node stays ready, because no other replica serves more.
+    pub fn limitation(&self) -> Option<String> {
+        let (cause, readiness) = lock(&self.choice).impairment.clone().filter(|_| self.has_log())?;
+        Some(format!("{} {cause}", readiness?))
+    }
+
+    pub fn set_impairment(&self, impairment: Option<(String, Option<&'static str>)>) {
+        lock(&self.choice).impairment = impairment;
     }
 
     /// Returns true if the node had trouble before.

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use dynomite_base::{Address, ConfiguredAddress, lock};
 use dynomite_log::call::{Caller, Outcome};
-use dynomite_log::{Limits, NodeId, Remainder, Ring, Status};
+use dynomite_log::{Limits, NodeFacts, NodeId, Remainder, Ring, Status};
 use dynomite_mode::NodeOfLog;
 use dynomite_protocol::Key;
 use dynomite_proxy::connection::peers::member;
 use dynomite_proxy::connection::perform::IoSettings;
-use dynomite_ring::Topology;
+use dynomite_ring::{ConsistencyLevel, Topology};
 use dynomite_state::caching::CacheNews;
 use dynomite_tls::{Connector, ToMember, reason};
 
@@ -62,6 +62,14 @@ impl Surroundings for ConnectedNode {
 
     fn is_willing(&self) -> bool {
         self.node.is_willing()
+    }
+
+    fn facts(&self) -> NodeFacts {
+        let (switches, datastore) = (&self.cluster.control.switches, &self.cluster.control.datastore);
+        NodeFacts {
+            needs_leader: [switches.read_consistency(), switches.write_consistency()] != [ConsistencyLevel::DcOne; 2],
+            denies_commands: !datastore.missing_commands().required.is_empty(),
+        }
     }
 
     fn is_ending(&self, peer: Option<NodeId>) -> Option<bool> {

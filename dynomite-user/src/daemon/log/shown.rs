@@ -60,7 +60,11 @@ impl Sections for ShownLog {
                     (Some(why), Some((id, _))) => {
                         format!("{why}; {} runs and has no link: check peer_tls and peer_allow", name(id))
                     }
-                    (why, _) => why.or(mode.limitation()).unwrap_or_else(|| "ready".to_owned()),
+                    (Some(why), _) => why,
+                    (None, _) => match &status.write_refusal {
+                        Some(why) => format!("{} {why}", Status::READ_ONLY),
+                        None => "ready".to_owned(),
+                    },
                 }
             }
         };

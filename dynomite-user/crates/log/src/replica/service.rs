@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Replica;
 use crate::entry::Entry;
+use crate::fault::Fault;
 use crate::members::Member;
 use crate::message::{Content, Fitness, History, ReplicaReport};
 use crate::phase::{DIVERGED, Stage, Stop};
@@ -32,6 +33,21 @@ impl Replica {
             && self.obstacle_of_data(view).is_none()
             && self.is_last_resort(view);
         Some((why, if serves_reads { Fitness::ReadOnly } else { Fitness::Unable }))
+    }
+
+    /// Returns the kind of the obstacle.
+    pub fn fault(&self, view: &View) -> Option<Fault> {
+        Some(match self.obstacle(view)? {
+            (_, Fitness::ReadOnly) => Fault::ReadOnly,
+            _ if self.session.is_refused() && self.session.is_established() => Fault::DatastoreRefuses,
+            _ if self.session.obstacle(view.now).is_some() => Fault::DatastoreDown,
+            _ => Fault::DatastoreUnfit,
+        })
+    }
+
+    /// Returns the words for the obstacle.
+    pub fn why_unable(&self, view: &View) -> Option<&str> {
+        self.obstacle(view).map(|(why, _)| why)
     }
 
     fn obstacle_of_data(&self, view: &View) -> Option<(&str, Fitness)> {
@@ -149,7 +165,7 @@ impl Replica {
                 age: self.store.waiting_since(&applied).map_or(Duration::ZERO, |since| view.now.since(since)),
             }
         };
-        let why = self.obstacle(view).map(|(why, _)| why.to_owned());
+        let why = self.why_unable(view).map(str::to_owned);
         Status {
             obstacle: why.clone().filter(|_| !self.is_read_only(view)),
             write_refusal: why.filter(|_| self.is_read_only(view)),

@@ -6,6 +6,7 @@ use super::{NOTHING, Router, State};
 use crate::call::Failure;
 use crate::context::Context;
 use crate::entry::Term;
+use crate::health;
 use crate::message::Fitness;
 use crate::position::Vector;
 use crate::replica::{Job, Replica};
@@ -23,7 +24,8 @@ impl Router {
         self.jobs = jobs;
         for job in Vec::from(stale) {
             if let Some(task) = self.tasks.get_mut(&job.task) {
-                task.state = State::Waiting(if is_full { Failure::LogFull } else { job.failure });
+                task.state =
+                    State::Waiting(if is_full && job.call.has_writes { Failure::LogFull } else { job.failure });
             }
         }
         self.has_waiting = !self.jobs.is_empty();
@@ -65,9 +67,7 @@ impl Router {
                         self.repeat_void(number, cx);
                         self.dispatch(number, replica, cx);
                     } else if is_late && !(is_home && task.blocking.is_some()) {
-                        let failure =
-                            if cx.peers.is_delayed(to, cx.now) { Failure::Unconfirmed } else { Failure::PeerLost };
-                        self.finish(number, Err(failure), Vector::default(), cx);
+                        self.finish(number, Err(health::unanswered_by(to, cx)), Vector::default(), cx);
                     } else if task.unlinked_at.is_some() {
                         self.await_link(number, replica, cx);
                     } else if is_lost || !task.call.has_writes && !cx.peers.is_reachable(to, cx.now) {

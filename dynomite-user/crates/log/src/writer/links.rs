@@ -87,6 +87,11 @@ impl Writer {
         self.each(|shard| shard.on_link_lost(id));
     }
 
+    /// The host of this node has refused a connection.
+    pub fn on_refused(&mut self, id: NodeId) {
+        self.shards.values_mut().for_each(|shard| shard.cx.view.peers.on_refused(id, shard.cx.view.now));
+    }
+
     pub(super) fn note_neighbours(&mut self) {
         let is_missed =
             |id: &NodeId| *id != self.cx.id && self.links.met.contains(id) && !self.links.links.contains_key(id);

@@ -148,7 +148,7 @@ impl Writer {
                 Some(by) => missing.extend(tokens.cut(by)),
                 None => {
                     let mut shard = Shard::new(self.cx.for_shard(tokens));
-                    shard.router.failure = self.partition.has_failed.then_some(Failure::DiskFailed);
+                    shard.router.has_failed_disk = self.partition.has_failed;
                     self.links.ids().for_each(|id| shard.cx.view.peers.link(id, self.cx.now));
                     self.insert(shard);
                 }

@@ -23,7 +23,7 @@ use std::time::Duration;
 use dynomite_base::{Histogram, Moment, Stat, Stats};
 use dynomite_protocol::Databases;
 use dynomite_protocol::resp::repair::Sha;
-use dynomite_protocol::{Fault, Kind, Protocol, Reply, Request, write_error};
+use dynomite_protocol::{Fault, Kind, Protocol, Reply, Request};
 use dynomite_ring::{Partitioner, PeerId, Shards, Token, Topology};
 use dynomite_state::{Control, HotCache, PauseScope};
 
@@ -292,7 +292,7 @@ impl Coordinator {
             }
             Some(Work::Series { .. }) => {
                 let mut error = Vec::new();
-                write_error(self.settings.protocol, fault.text(), &mut error);
+                self.write_fault(fault, &mut error);
                 self.stats.bump(Stat::forward_error);
                 self.answer_in_series(ticket, replica, Reply { frame: &error, is_error: true }, now, effects);
             }

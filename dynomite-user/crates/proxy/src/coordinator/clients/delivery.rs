@@ -3,10 +3,12 @@
 use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::{info, resp3};
 use dynomite_protocol::{Fault, Reply, write_error};
+use dynomite_state::DatastoreFault;
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::{ClientPhase, Requester, client_mut};
 use crate::coordinator::effects::Effects;
+use crate::coordinator::run::explain::CAUSE;
 use crate::coordinator::run::in_flight::Ticket;
 use crate::coordinator::run::{ReplyTo, ReplyTransform};
 
@@ -78,13 +80,22 @@ impl Coordinator {
     pub(crate) fn fail(&mut self, ticket: Ticket, fault: Fault, now: Moment, effects: &mut impl Effects) {
         let mut error = std::mem::take(&mut self.scratch);
         error.clear();
-        write_error(self.settings.protocol, fault.text(), &mut error);
+        self.write_fault(fault, &mut error);
         // `deliver` counts errors for peers.
         if !self.is_for_peer(ticket) {
             self.stats.bump(Stat::forward_error);
         }
         self.close(ticket, Reply { frame: &error, is_error: true }, now, effects);
         self.scratch = error;
+    }
+
+    /// A read that the log keeps from the datastore gets the cause, which the client's node passes on if no replica answers.
+    pub(crate) fn write_fault(&self, fault: Fault, out: &mut Vec<u8>) {
+        let is_by_log = fault == Fault::State && self.control.datastore.has(DatastoreFault::Log);
+        match is_by_log.then(|| self.control.replication.mode.impairment()).flatten() {
+            Some(cause) => write_error(self.settings.protocol, &format!("{}{CAUSE}{cause}", fault.text()), out),
+            None => write_error(self.settings.protocol, fault.text(), out),
+        }
     }
 
     fn is_for_peer(&self, ticket: Ticket) -> bool {

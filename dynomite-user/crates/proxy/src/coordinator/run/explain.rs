@@ -11,6 +11,15 @@ use crate::coordinator::run::gather::Gather;
 /// Maximum number of missing replicas in one error, so that it fits into a log line.
 const MISSING_MAX: usize = 8;
 
+/// These words follow the text of a fault if the node knows its cause.
+pub(crate) const CAUSE: &str = ", because ";
+
+/// Returns true if the reply of a replica says more than the text of its fault.
+pub(crate) fn names_cause(fault: Fault, frame: &[u8]) -> bool {
+    let rest = frame.strip_prefix(b"-ERR ").and_then(|text| text.strip_prefix(fault.text().as_bytes()));
+    matches!(fault, Fault::Refused(_)) || rest.is_some_and(|rest| rest.starts_with(CAUSE.as_bytes()))
+}
+
 pub(crate) fn write(
     gather: &Gather,
     datacenter: u8,

@@ -227,7 +227,7 @@ impl Gather {
             return self.on_copy_settled();
         }
         if let Some(fault) = Fault::of_reply(&reply) {
-            if matches!(fault, Fault::Refused(_)) {
+            if super::explain::names_cause(fault, reply.frame) {
                 // If no replica answers, the client gets these words.
                 self.keep(self.plan.targets[at].datacenter, reply);
             }
