@@ -82,6 +82,8 @@ mod void;
 #[cfg(test)]
 mod votes;
 #[cfg(test)]
+mod waiting;
+#[cfg(test)]
 mod witnesses;
 mod worker;
 mod workload;

@@ -9,6 +9,7 @@ mod choice;
 mod deadlines;
 mod division;
 mod remote;
+mod resting;
 mod task;
 mod waits;
 
@@ -33,6 +34,7 @@ use crate::position::{NodeId, Vector};
 use crate::replica::{Job, Replica};
 use acknowledged::Acknowledged;
 use choice::{Choice, choose};
+use resting::Resting;
 use task::{Blocking, Sender, State, Task};
 pub use waits::ends_a_wait;
 
@@ -47,6 +49,10 @@ const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 pub struct Router {
     tasks: BTreeMap<u64, Task>,
     last_task: u64,
+    /// Each task up to `last_examined` is either in `active`, which may still have tasks that have ended, or in `resting`.
+    last_examined: u64,
+    active: Vec<u64>,
+    resting: Resting,
     /// The tasks in the states `Sent` and `Applying`.
     sent: BTreeMap<u64, u64>,
     applying: Vec<u64>,
@@ -54,6 +60,8 @@ pub struct Router {
     repeatable: BTreeSet<(NodeId, u64)>,
     /// The tasks of other nodes' blocking commands, by their senders and ids.
     waits: BTreeMap<(NodeId, u64), u64>,
+    /// The blocking commands of this node: their clients, and their tasks.
+    clients: BTreeSet<(u64, u64)>,
     calls_sent: u64,
     acknowledged: Acknowledged,
     pub jobs: VecDeque<Job>,
@@ -86,7 +94,12 @@ impl Router {
 
     /// Returns the nodes that wait for an answer.
     pub fn senders(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.tasks.values().filter_map(|task| if let Sender::Node(id, _) = task.sender { Some(id) } else { None })
+        let first_from = |node| self.waits.range((node, 0)..).next().map(|((node, _), _)| *node);
+        let blocked =
+            std::iter::successors(first_from(NodeId(0)), move |last| first_from(NodeId(last.0.checked_add(1)?)));
+        let active = self.active.iter().filter_map(|number| self.tasks.get(number));
+        let tasks = active.chain(self.tasks.range(self.last_examined + 1..).map(|(_, task)| task));
+        tasks.filter_map(|task| if let Sender::Node(id, _) = task.sender { Some(id) } else { None }).chain(blocked)
     }
 
     pub fn wakes_at(&self) -> Option<Moment> {
@@ -132,6 +145,9 @@ impl Router {
         if let (Sender::Node(node, id), Some(_)) = (sender, &blocking) {
             self.waits.insert((node, id), self.last_task);
         }
+        if let (Sender::Worker(_), Some(wait)) = (sender, call.wait) {
+            self.clients.insert((wait.client, self.last_task));
+        }
         let task = Task {
             call: call.into(),
             sender,
@@ -147,7 +163,15 @@ impl Router {
         self.dispatch(self.last_task, replica, cx);
     }
 
+    /// Call this before the state of a task changes.
+    fn activate(&mut self, number: u64) {
+        if self.resting.remove(number) {
+            self.active.push(number);
+        }
+    }
+
     fn dispatch(&mut self, number: u64, replica: Option<&Replica>, cx: &mut Context) {
+        self.activate(number);
         let Some(task) = self.tasks.get_mut(&number) else { return };
         if task.call.shard != cx.tokens.id() {
             return self.send_back(number, cx);
@@ -230,6 +254,8 @@ impl Router {
         }
         if let Some(blocking) = &task.blocking {
             cx.waiters.remove(number, &blocking.keys);
+            self.resting.remove(number);
+            task.call.wait.into_iter().for_each(|wait| _ = self.clients.remove(&(wait.client, number)));
         }
         if let Sender::Node(node, id) = task.sender
             && self.waits.get(&(node, id)) == Some(&number)
@@ -260,6 +286,7 @@ impl Router {
 
     /// The call was not executed, or may be executed again without harm.
     fn repeat(&mut self, number: u64, cx: &mut Context) {
+        self.activate(number);
         let Some(task) = self.tasks.get_mut(&number) else { return };
         if let State::Sent { id, .. } = std::mem::replace(&mut task.state, State::Waiting(Failure::NoLeader)) {
             self.sent.remove(&id);
@@ -286,6 +313,7 @@ impl Router {
         replica: Option<&Replica>,
         cx: &mut Context,
     ) {
+        self.activate(number);
         let Some(task) = self.tasks.get_mut(&number) else { return };
         let before = std::mem::replace(&mut task.state, State::Parked);
         if let State::Sent { id, .. } = before {
@@ -347,7 +375,8 @@ impl Router {
         }
     }
 
-    fn numbers(&self, selects: impl Fn(&Task) -> bool) -> Vec<u64> {
+    fn numbers(&self, cx: &mut Context, selects: impl Fn(&Task) -> bool) -> Vec<u64> {
+        cx.counts.calls_examined += self.tasks.len() as u64;
         self.tasks.iter().filter(|(_, task)| selects(task)).map(|(number, _)| *number).collect()
     }
 
@@ -357,7 +386,7 @@ impl Router {
 
     /// Answers every call with an error.
     pub fn fail_all(&mut self, cx: &mut Context) {
-        for number in self.numbers(|_| true) {
+        for number in self.numbers(cx, |_| true) {
             let outcome = match self.tasks.get_mut(&number).map(|task| (&mut task.state, task.call.barrier)) {
                 Some((State::Applying(replies, _), None)) => Ok(std::mem::take(replies)),
                 Some((State::Waiting(failure), _)) => Err(*failure),
@@ -375,7 +404,7 @@ impl Router {
     /// The replica has ended. Calls that it was executing get an error, and the others go to other nodes.
     pub fn on_replica_gone(&mut self, cx: &mut Context) {
         self.take_jobs().into_iter().for_each(|number| self.repeat(number, cx));
-        for number in self.numbers(|task| matches!(task.state, State::Here)) {
+        for number in self.numbers(cx, |task| matches!(task.state, State::Here)) {
             self.on_outcome(number, Err(Failure::DatastoreLost), Vector::default(), None, cx);
         }
         self.retries_at = cx.now;

@@ -23,6 +23,8 @@ pub struct Counts {
     pub decisions_void: u64,
     pub calls_forwarded: u64,
     pub calls_failed: u64,
+    /// How often the router has looked at a call without an event for it.
+    pub calls_examined: u64,
     /// Entries that have left the memory at its limit, although a replica may lack them.
     pub entries_overflowed: u64,
     pub rebuilds: u64,
@@ -46,6 +48,7 @@ impl Counts {
         self.decisions_void += other.decisions_void;
         self.calls_forwarded += other.calls_forwarded;
         self.calls_failed += other.calls_failed;
+        self.calls_examined += other.calls_examined;
         self.entries_overflowed += other.entries_overflowed;
         self.rebuilds += other.rebuilds;
         self.shortfalls += other.shortfalls;

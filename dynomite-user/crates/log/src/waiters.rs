@@ -1,15 +1,15 @@
 //! Blocking commands that have found nothing. They wait at their client's replica, and try again when an entry touches their keys.
 //! So a change of the leader does not end a wait.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 
 /// Waiters of one kind compete for the same elements, so only the first of them tries again. `None`: each one does.
 pub type WaiterKind = Option<bool>;
 
-/// The waiters of one key: those that each try again, and then those of each kind.
-type Queues = [VecDeque<u64>; 3];
+/// The waiters of one key: those that each try again, and then those of each kind. Tasks are numbered by their arrival.
+type Queues = [BTreeSet<u64>; 3];
 
 #[derive(Clone, Default)]
 pub struct Waiters {
@@ -25,7 +25,7 @@ impl Waiters {
 
     pub fn add(&mut self, task: u64, kind: WaiterKind, keys: &[Bytes]) {
         let queue = kind.map_or(0, |kind| 1 + usize::from(kind));
-        keys.iter().for_each(|key| self.by_key.entry(key.clone()).or_default()[queue].push_back(task));
+        keys.iter().for_each(|key| _ = self.by_key.entry(key.clone()).or_default()[queue].insert(task));
     }
 
     /// The next waiter tries again if this one was the first, because it may have left elements.
@@ -33,11 +33,11 @@ impl Waiters {
         for key in keys {
             let Some(queues) = self.by_key.get_mut(key) else { continue };
             for (number, queue) in queues.iter_mut().enumerate() {
-                let Some(at) = queue.iter().position(|one| *one == task) else { continue };
-                queue.remove(at);
-                self.woken.extend(queue.front().filter(|_| number > 0 && at == 0));
+                if queue.remove(&task) && number > 0 {
+                    self.woken.extend(queue.first().filter(|next| **next > task));
+                }
             }
-            if queues.iter().all(VecDeque::is_empty) {
+            if queues.iter().all(BTreeSet::is_empty) {
                 self.by_key.remove(key);
             }
         }
@@ -49,7 +49,7 @@ impl Waiters {
             && let Some([each, kinds @ ..]) = self.by_key.get(key)
         {
             let start = self.woken.len();
-            self.woken.extend(each.iter().chain(kinds.iter().filter_map(VecDeque::front)));
+            self.woken.extend(each.iter().chain(kinds.iter().filter_map(BTreeSet::first)));
             self.woken[start..].sort_unstable();
         }
     }

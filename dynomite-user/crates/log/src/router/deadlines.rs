@@ -1,4 +1,4 @@
-//! The periodic look at every call: it is routed again, sent again, or fails at its deadline.
+//! The periodic look at the calls in progress: each is routed again, sent again, or fails at its deadline.
 
 use std::time::Duration;
 
@@ -13,6 +13,8 @@ use crate::replica::{Job, Replica};
 
 /// A call counts as lost when its receiver has not been heard for this long.
 const LOST_AFTER: Duration = Duration::from_secs(2);
+/// Reports wake a shard more often than this, and from then on it wakes by itself for the timeout of a blocking command.
+const TIMEOUT_NEAR: Duration = Duration::from_millis(200);
 
 impl Router {
     pub(super) fn retry(&mut self, replica: Option<&Replica>, cx: &mut Context) {
@@ -29,7 +31,16 @@ impl Router {
             }
         }
         self.has_waiting = !self.jobs.is_empty();
-        for number in self.numbers(|_| true) {
+        let mut numbers = self.resting.take_due(cx.now, |place| match place {
+            None => own == Fitness::Unable,
+            Some(node) => !cx.peers.is_reachable(node, cx.now),
+        });
+        numbers.append(&mut self.active);
+        numbers.sort_unstable();
+        numbers.extend(self.tasks.range(self.last_examined + 1..).map(|(number, _)| *number));
+        self.last_examined = self.last_task;
+        cx.counts.calls_examined += numbers.len() as u64;
+        for number in numbers.iter().copied() {
             let Some(task) = self.tasks.get(&number) else { continue };
             let (is_late, until) =
                 (task.deadline <= cx.now, task.blocking.as_ref().and_then(|blocking| blocking.until));
@@ -41,9 +52,6 @@ impl Router {
             match task.state {
                 State::Parked | State::Waiting(_) if end.is_some() => self.end_wait(number, end.unwrap_or(NOTHING), cx),
                 State::Parked if own == Fitness::Unable => self.dispatch(number, replica, cx),
-                State::Parked => {
-                    self.has_waiting |= until.is_some_and(|until| until.since(cx.now) < Duration::from_millis(200));
-                }
                 State::Waiting(failure) if gives_up => {
                     self.finish(number, Err(failure), Vector::default(), cx);
                 }
@@ -76,8 +84,11 @@ impl Router {
                         self.send_again(number, to, cx);
                     }
                 }
-                State::Here | State::Applying(..) => {}
+                State::Parked | State::Here | State::Applying(..) => {}
             }
         }
+        numbers.retain(|number| self.tasks.get(number).is_some_and(|task| !self.resting.add(*number, task)));
+        self.active.append(&mut numbers);
+        self.has_waiting |= self.resting.next_timeout().is_some_and(|until| until.since(cx.now) < TIMEOUT_NEAR);
     }
 }

@@ -26,7 +26,7 @@ impl Router {
     /// This router is now that of a part of its shard. It follows the calls that are being executed, and returns the others.
     pub fn on_divided(&mut self, cx: &mut Context) {
         self.take_jobs().into_iter().for_each(|number| self.repeat(number, cx));
-        for number in self.numbers(|task| matches!(task.state, State::Parked | State::Waiting(_))) {
+        for number in self.numbers(cx, |task| matches!(task.state, State::Parked | State::Waiting(_))) {
             self.dispatch(number, None, cx);
         }
     }

@@ -186,7 +186,7 @@ impl Router {
         // Its clients wait elsewhere now, and must take nothing here.
         let is_from_there =
             |task: &Task| matches!(task.sender, Sender::Node(from, _) if from == node) && task.blocking.is_some();
-        for number in self.numbers(is_from_there) {
+        for number in self.numbers(cx, is_from_there) {
             self.end_wait(number, NOTHING, cx);
         }
     }

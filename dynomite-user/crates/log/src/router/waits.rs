@@ -76,17 +76,14 @@ impl Router {
 
     /// The log ends, so no client may wait in it.
     pub fn end_waits(&mut self, cx: &mut Context) {
-        for number in self.numbers(|task| task.blocking.as_ref().is_some_and(|blocking| blocking.end.is_none())) {
+        for number in self.numbers(cx, |task| task.blocking.as_ref().is_some_and(|blocking| blocking.end.is_none())) {
             self.end_wait(number, ENDED, cx);
         }
     }
 
     /// Ends the wait of a client of this node. Returns false if it does not wait.
     pub fn unblock(&mut self, client: u64, with_error: bool, cx: &mut Context) -> bool {
-        let waits = |task: &Task| {
-            matches!(task.sender, Sender::Worker(_)) && task.call.wait.is_some_and(|wait| wait.client == client)
-        };
-        let numbers = self.numbers(waits);
+        let numbers: Vec<u64> = self.clients.range((client, 0)..=(client, u64::MAX)).map(|(_, one)| *one).collect();
         numbers.iter().for_each(|number| self.end_wait(*number, if with_error { UNBLOCKED } else { NOTHING }, cx));
         !numbers.is_empty()
     }

@@ -1,0 +1,64 @@
+//! Clients that wait in a blocking command cost nothing meanwhile, and the same for each one however many there are.
+
+use dynomite_tests::resp::words;
+
+use crate::histories::{status, values};
+use crate::shards::ask;
+use crate::world::World;
+
+const FIRST_CLIENT: usize = 100;
+
+/// Returns how often all routers have looked at a call, the batches of all nodes, and their messages.
+fn counts(world: &World) -> [u64; 3] {
+    let of_node = |at: usize| {
+        let counts = status(world, at).counts;
+        [counts.calls_examined, counts.batches, world.nodes[at].sent.0]
+    };
+    (0..world.nodes.len()).map(of_node).fold([0; 3], |sum, one| [0, 1, 2].map(|at| sum[at] + one[at]))
+}
+
+fn cost(world: &mut World, work: impl FnOnce(&mut World)) -> [u64; 3] {
+    let before = counts(world);
+    work(world);
+    let after = counts(world);
+    [0, 1, 2].map(|at| after[at] - before[at])
+}
+
+/// Returns the costs of the arrival of so many clients at a node that is no owner, of one idle second, and of their end.
+fn costs(clients: usize) -> [[u64; 3]; 3] {
+    let mut world = World::with_tokens(fastrand::Rng::with_seed(1), &[2], |_| vec![vec![0], vec![u32::MAX / 2]]);
+    world.jitter = 1;
+    world.run(4000);
+    assert_eq!(ask(&mut world, 0, 0, "SET {q}owner 1"), "+OK\r\n");
+    let at = values(&mut world, "{q}owner").iter().position(String::is_empty).unwrap();
+    let arrival = cost(&mut world, |world| {
+        for client in 0..clients {
+            world.send(at, FIRST_CLIENT + client, &words(if client % 2 == 0 { "BLPOP q 0" } else { "BLPOP q 999" }));
+            world.step();
+        }
+        world.run(200);
+    });
+    let idle = cost(&mut world, |world| world.run(1000));
+    let end = cost(&mut world, |world| {
+        for client in 0..clients {
+            world.send(at, 1, &words(&format!("RPUSH q {client}")));
+            while !world.replies.iter().any(|(one, _)| *one >= FIRST_CLIENT) {
+                world.step();
+            }
+            let (served, reply) = world.replies.drain(..).find(|(one, _)| *one >= FIRST_CLIENT).unwrap();
+            assert!(served == FIRST_CLIENT + client && reply.ends_with(format!("\n{client}\r\n").as_bytes()));
+        }
+    });
+    [arrival, idle, end]
+}
+
+#[test]
+fn the_cost_of_a_waiting_client_does_not_grow_with_their_number() {
+    let ([few_arrival, few_idle, few_end], [arrival, idle, end]) = (costs(250), costs(1000));
+    assert_eq!(idle[0], 0, "calls that were examined in an idle second");
+    for at in 0..3 {
+        assert!(idle[at] <= few_idle[at] + few_idle[at] / 10 + 2, "{few_idle:?} {idle:?}");
+        assert!(arrival[at] <= 5 * few_arrival[at], "{few_arrival:?} {arrival:?}");
+        assert!(end[at] <= 5 * few_end[at], "{few_end:?} {end:?}");
+    }
+}
