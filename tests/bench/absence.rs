@@ -1,13 +1,17 @@
 //! `bench absence`: a replica of a cluster with the log is down while clients write. Measures what the others keep for it, how long
 //! it needs to catch up, and the longest wait of their clients. `--conf "log_bytes_max: N"` decides whether it is rebuilt.
 
+pub mod cut;
+pub mod rebuild;
+
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use dynomite_tests::cluster::Shape;
 use dynomite_tests::{Node, until};
-use serde_json::{Value, json};
+use serde_json::json;
 
+use crate::network::figures;
 use crate::outage::{Scene, differing};
 use crate::{Args, machine, report};
 
@@ -16,6 +20,9 @@ const PATIENCE: Duration = Duration::from_secs(600);
 pub fn run(args: &Args) -> Result<()> {
     machine::raise_open_files()?;
     let away = Duration::from_secs_f64(args.seconds.unwrap_or(if args.quick { 5.0 } else { 60.0 }));
+    if let Some(cut) = args.cut {
+        return cut::run(args, cut, away);
+    }
     let directory = tempfile::tempdir()?;
     let shape = Shape::log(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display()));
     let mut scene = Scene::start(args, &shape)?;
@@ -25,7 +32,7 @@ pub fn run(args: &Args) -> Result<()> {
     let outage = scene.run(away, PATIENCE, before_return, |nodes| is_current(&nodes[2]))?;
     let Scene { nodes, datastores } = &scene;
     until("every replica has applied the log", || nodes.iter().all(has_no_lag));
-    let differing = differing(datastores);
+    let differing = differing(&datastores[0], &datastores[2]);
     ensure!(differing == 0, "{differing} keys differ in the end");
 
     let megabytes = |bytes: u64| bytes as f64 / 1e6;
@@ -50,10 +57,8 @@ pub fn run(args: &Args) -> Result<()> {
     report::write("An absence with the log", &text, &numbers, &directory, args.save.as_deref())
 }
 
-/// Returns a number of the log's section in `/info`, or 0 while the node has no log.
 fn figure(node: &Node, name: &str) -> u64 {
-    let info: Value = serde_json::from_str(&node.get("/info")).unwrap_or_default();
-    info["log"][name].as_u64().unwrap_or(0)
+    figures(node, [name])[0]
 }
 
 fn has_no_lag(node: &Node) -> bool {

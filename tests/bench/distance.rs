@@ -1,22 +1,18 @@
 //! `bench distance`: two datacenters of three racks of two nodes, with a round trip of 150 ms between them. Clients in both write at
 //! a fixed rate. Measures how far the other datacenter is behind.
 
-use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, anyhow, ensure};
-use dynomite_tests::address::PEER_PORT;
-use dynomite_tests::cluster::{self, Member, Placement, Shape};
+use anyhow::{Result, anyhow, ensure};
+use dynomite_tests::cluster::Shape;
 use dynomite_tests::resp::request;
-use dynomite_tests::{Client, Cluster, Datastore, Host, Node, Random, SetOnDrop, Value, until};
+use dynomite_tests::{Client, Random, SetOnDrop, Value, until};
 use serde_json::json;
 
-use crate::places::absolute;
-use crate::{Args, machine, node, report};
+use crate::network::Sides;
+use crate::{Args, machine, report};
 
 const ONE_WAY: Duration = Duration::from_millis(75);
 const WRITES_PER_SECOND: u32 = 52_000;
@@ -24,62 +20,6 @@ const PIPELINE: u32 = 250;
 const KEYS: usize = 20_000;
 /// The members that have a writing client: two in each datacenter.
 const WRITERS: [usize; 4] = [0, 3, 6, 9];
-
-/// Passes the bytes of one direction on, each after `ONE_WAY`.
-fn delay(mut from: TcpStream, mut to: TcpStream) {
-    let (sender, chunks) = channel::<(Instant, Vec<u8>)>();
-    thread::spawn(move || {
-        let mut buffer = vec![0; 256 << 10];
-        while let Ok(len @ 1..) = from.read(&mut buffer) {
-            let _ = sender.send((Instant::now() + ONE_WAY, buffer[..len].to_vec()));
-        }
-    });
-    thread::spawn(move || {
-        let _ = to.set_nodelay(true);
-        let _ = chunks.into_iter().try_for_each(|(due, chunk)| {
-            thread::sleep(due.saturating_duration_since(Instant::now()));
-            to.write_all(&chunk)
-        });
-        let _ = to.shutdown(Shutdown::Both);
-    });
-}
-
-/// Returns the place at which the other datacenter reaches this node.
-fn relay(place: &Placement) -> Result<Placement> {
-    let (host, target) = (Host::fresh(), SocketAddr::from((place.host.0, PEER_PORT)));
-    let listener = TcpListener::bind((host.0, PEER_PORT))?;
-    let pass = move |caller: TcpStream| -> std::io::Result<()> {
-        let callee = TcpStream::connect(target)?;
-        delay(caller.try_clone()?, callee.try_clone()?);
-        delay(callee, caller);
-        Ok(())
-    };
-    thread::spawn(move || listener.incoming().flatten().for_each(|caller| _ = pass(caller)));
-    Ok(Placement { host, ..place.clone() })
-}
-
-fn start(args: &Args, shape: Shape) -> Result<Cluster> {
-    let places = cluster::places(&shape);
-    let relays = places.iter().map(relay).collect::<Result<Vec<_>>>()?;
-    let member = |place: &Placement| {
-        let datastore = Datastore::redis().context("redis-server is needed")?;
-        let seed = |(near, far): (&Placement, &Placement)| {
-            if near.datacenter == place.datacenter { near } else { far }.clone()
-        };
-        let seeds: Vec<Placement> = places.iter().zip(&relays).map(seed).collect();
-        let mut settings = cluster::settings(&shape, place, &seeds, Some(&datastore));
-        if let Some(program) = &args.dynomite {
-            (settings.program, settings.has_default_replication) = (absolute(program), true);
-        }
-        let node = Node::start_unchecked(node::configured(args, settings));
-        Ok(Member { place: place.clone(), node, datastore: Some(datastore) })
-    };
-    let members = places.iter().map(member).collect::<Result<_>>()?;
-    let cluster = Cluster { shape, members };
-    cluster.until_connected();
-    cluster.until_led();
-    Ok(cluster)
-}
 
 /// Returns the number of acknowledged writes.
 fn write(mut client: Client, seed: u64, is_over: &AtomicBool) -> u64 {
@@ -99,18 +39,6 @@ fn write(mut client: Client, seed: u64, is_over: &AtomicBool) -> u64 {
     count
 }
 
-/// Returns the greatest value of a metric of the log at any node, for any peer.
-fn greatest(cluster: &Cluster, name: &str) -> u64 {
-    let of_node = |member: &Member| {
-        let metrics = member.node.get("/metrics");
-        let lines = metrics
-            .lines()
-            .filter(|line| line.strip_prefix("dynomite_log_").is_some_and(|rest| rest.starts_with(name)));
-        lines.filter_map(|line| line.rsplit(' ').next()?.parse().ok()).max()
-    };
-    cluster.members.iter().filter_map(of_node).max().unwrap_or(0)
-}
-
 /// Returns the keys of a datastore, and their values.
 fn content(datastore: &mut Client) -> (Vec<String>, Value) {
     let mut keys: Vec<String> = datastore.ask("KEYS *").elements().iter().map(Value::text).collect();
@@ -122,8 +50,8 @@ fn content(datastore: &mut Client) -> (Vec<String>, Value) {
 pub fn run(args: &Args) -> Result<()> {
     machine::raise_open_files()?;
     let length = Duration::from_secs_f64(args.seconds.unwrap_or(if args.quick { 5.0 } else { 30.0 }));
-    let directory = tempfile::tempdir()?;
-    let cluster = start(args, Shape::log(2, 3, 2).line(&format!("hints_directory: {}", directory.path().display())))?;
+    let sides = Sides::start(args, Shape::log(2, 3, 2), ONE_WAY, |place| place.datacenter)?;
+    let cluster = &sides.cluster;
     let (is_over, mut delays, mut lag, started) = (&AtomicBool::new(false), Vec::new(), (0, 0), Instant::now());
     let writes = thread::scope(|scope| {
         let end = SetOnDrop(is_over);
@@ -139,15 +67,15 @@ pub fn run(args: &Args) -> Result<()> {
             }
             delays.push(sent.elapsed().as_millis());
             if delays.len() % 50 == 0 {
-                lag = (greatest(&cluster, "lag_entries").max(lag.0), greatest(&cluster, "lag_seconds").max(lag.1));
+                lag = (sides.greatest("lag_entries").max(lag.0), sides.greatest("lag_seconds").max(lag.1));
             }
         }
         drop(end);
         writers.into_iter().map(|writer| writer.join().map_err(|_| anyhow!("a writer has failed"))).sum::<Result<u64>>()
     })?;
     let rate = writes as f64 / started.elapsed().as_secs_f64();
-    until("every replica has applied the log", || greatest(&cluster, "lag_entries") == 0);
-    ensure!(greatest(&cluster, "entries_overflowed") == 0, "a log has overflowed");
+    until("every replica has applied the log", || sides.greatest("lag_entries") == 0);
+    ensure!(sides.greatest("entries_overflowed") == 0, "a log has overflowed");
     let contents: Vec<_> = cluster.datastores().iter_mut().map(content).collect();
     ensure!(contents.chunks(2).all(|rack| *rack == contents[..2]), "the replicas differ");
 

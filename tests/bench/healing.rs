@@ -33,7 +33,7 @@ pub fn run(args: &Args) -> Result<()> {
     let Scene { nodes, datastores } = scene;
     let healed_in = Healed { after: outage.caught_up_in, keys: nodes[2].stat("keys_healed") };
     let started = Instant::now();
-    until("all replicas are equal", || differing(&datastores) == 0);
+    until("all replicas are equal", || differing(&datastores[0], &datastores[2]) == 0);
     let equal_in = started.elapsed();
 
     // The clients have created several times as many keys.
@@ -54,7 +54,7 @@ pub fn run(args: &Args) -> Result<()> {
         format!("MGET{}", (0..CHANGED).map(|key| format!(" n{}", key * (KEYS / CHANGED))).collect::<String>());
     while client.ask(&changed).elements().iter().any(|value| value.text() != "0") {
         if started.elapsed() > PATIENCE {
-            bail!("{} keys still differ after {PATIENCE:?}", differing(&datastores));
+            bail!("{} keys still differ after {PATIENCE:?}", differing(&datastores[0], &datastores[2]));
         }
         std::thread::sleep(Duration::from_millis(100));
     }

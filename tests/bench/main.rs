@@ -7,6 +7,7 @@ mod cluster;
 mod distance;
 mod encryption;
 mod growth;
+mod growth_by_key;
 mod healing;
 mod hot_keys;
 mod instructions;
@@ -16,6 +17,7 @@ mod load;
 mod local;
 mod machine;
 mod membership;
+mod network;
 mod node;
 mod outage;
 mod places;
@@ -75,9 +77,13 @@ pub struct Args {
     /// Duration of each measurement, in seconds
     #[arg(long, value_parser = seconds)]
     seconds: Option<f64>,
-    /// The number of keys for `backup` [default: 1000000, with --quick 20000]
+    /// The number of keys for `backup` and `rebuild` [default: 1000000, with --quick 20000], or of each side for `absence --cut`
+    /// [default: 100000]
     #[arg(long)]
     keys: Option<NonZeroUsize>,
+    /// For `absence`: cut this part off while clients write on both sides, instead of killing a node
+    #[arg(long, value_enum)]
+    cut: Option<absence::cut::Cut>,
     /// An additional line for our node's configuration, e.g. `--conf "workers: 1"`
     #[arg(long)]
     conf: Vec<String>,
@@ -146,10 +152,14 @@ enum Benchmark {
     HotKeys,
     /// Memory and time for many clients, nodes and missed writes
     Growth,
+    /// Every write command on a key of 1 000 and of 100 000 elements: bytes and CPU time, beside a lone Redis
+    GrowthByKey,
     /// A replica that was away for a minute, and the comparison of replicas
     Healing,
     /// The same absence with the log: memory, the time to catch up, and the longest wait
     Absence,
+    /// A datastore restarts empty, and gets its keys from its own datacenter or across 60 ms
+    Rebuild,
     /// Two datacenters 150 ms apart, with 12 nodes: the rate of replicated writes, and the lag
     Distance,
     /// Import, backup and restore of a cluster of 3 × 2 nodes with TLS: time and peak memory
@@ -163,7 +173,9 @@ enum Benchmark {
 fn main() -> Result<()> {
     let args = Args::parse();
     ensure!(args.part.is_empty() || matches!(args.what, Benchmark::Cluster), "only `cluster` takes --part");
-    ensure!(args.keys.is_none() || matches!(args.what, Benchmark::Backup), "only `backup` takes --keys");
+    ensure!(args.cut.is_none() || matches!(args.what, Benchmark::Absence), "only `absence` takes --cut");
+    let takes_keys = args.cut.is_some() || matches!(args.what, Benchmark::Backup | Benchmark::Rebuild);
+    ensure!(args.keys.is_none() || takes_keys, "only `backup`, `rebuild` and `absence --cut` take --keys");
     ensure!(args.release.is_none() || matches!(args.what, Benchmark::Bullmq), "only `bullmq` takes --release");
     match args.what {
         Benchmark::Node => node::run(&args),
@@ -178,6 +190,8 @@ fn main() -> Result<()> {
         Benchmark::Tls => encryption::run(&args),
         Benchmark::HotKeys => hot_keys::run(&args),
         Benchmark::Growth => growth::run(&args),
+        Benchmark::GrowthByKey => growth_by_key::run(&args),
+        Benchmark::Rebuild => absence::rebuild::run(&args),
         Benchmark::Healing => healing::run(&args),
         Benchmark::Absence => absence::run(&args),
         Benchmark::Distance => distance::run(&args),

@@ -151,9 +151,9 @@ fn write(mut client: Client, seed: u64, phase: &AtomicU8, is_over: &AtomicBool) 
     latencies
 }
 
-/// How many keys differ between the first datastore and the last one.
-pub fn differing(datastores: &[Datastore]) -> usize {
-    let (mut one, mut other) = (datastores[0].client(), datastores[2].client());
+/// How many keys differ between two datastores.
+pub fn differing(one: &Datastore, other: &Datastore) -> usize {
+    let (mut one, mut other) = (one.client(), other.client());
     let keys = |client: &mut Client| client.ask("KEYS *").elements().iter().map(Value::text).collect::<Vec<String>>();
     let keys: BTreeSet<String> = keys(&mut one).into_iter().chain(keys(&mut other)).collect();
     let keys: Vec<&[u8]> = keys.iter().map(String::as_bytes).collect();
