@@ -11,7 +11,7 @@
 //! | a subscription is not confirmed yet | Other commands wait, because the confirmation decides whether they are served. |
 //! | a SELECT was refused | Nothing is executed: the requests are meant for other data. |
 
-use std::collections::VecDeque;
+mod subscriptions;
 
 use dynomite_common::token::Token;
 
@@ -20,8 +20,10 @@ use super::errors;
 use super::head::canonical;
 use super::resp3::{self, Shape};
 use crate::Database;
-use crate::commands::{Flags, Routing, Stateful, Topic};
+use crate::commands::{Flags, Routing, Stateful};
 use crate::request::Request;
+pub use subscriptions::Push;
+use subscriptions::{Subscriptions, confirm_nothing, while_subscribed};
 
 /// The state of one client's connection. It takes one word of memory for a client without any state.
 #[derive(Debug, Default)]
@@ -83,12 +85,6 @@ pub struct Transaction {
     pub is_split: bool,
 }
 
-impl StateSummary {
-    pub fn is_subscribed(&self) -> bool {
-        self.channels + self.patterns + self.shard_channels > 0
-    }
-}
-
 pub const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 pub const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 /// Limit on the bytes of one transaction: the default limit of a single request.
@@ -118,30 +114,6 @@ impl Transaction {
     }
 }
 
-/// The meaning of a frame that is not a reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Push {
-    /// A message, or one of several confirmations. It is sent to the client.
-    More,
-    /// It answers the oldest unconfirmed command.
-    Answer,
-}
-
-#[derive(Debug, Default)]
-struct Subscriptions {
-    /// Confirmed subscriptions, indexed by `Topic`.
-    counts: [u32; 3],
-    unconfirmed: VecDeque<Unconfirmed>,
-}
-
-/// A command that is not completely confirmed.
-#[derive(Clone, Copy, Debug)]
-struct Unconfirmed {
-    topic: Topic,
-    /// Outstanding confirmations. `None`: one for each existing subscription, or one if there is none.
-    left: Option<u32>,
-}
-
 /// The state as CLIENT LIST shows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StateSummary {
@@ -152,6 +124,12 @@ pub struct StateSummary {
     pub queued: Option<u32>,
     pub queued_bytes: usize,
     pub is_watching: bool,
+}
+
+impl StateSummary {
+    pub fn is_subscribed(&self) -> bool {
+        self.channels + self.patterns + self.shard_channels > 0
+    }
 }
 
 const WATCH_LOST: &str = "EXECABORT Transaction discarded because of: WATCH was refused, or its connection was lost";
@@ -188,7 +166,7 @@ impl ConnectionState {
     ) -> NextStep {
         let begun = self.0.get_or_insert_default();
         let is_subscribing = matches!(stateful, Some(Stateful::Subscribe(_) | Stateful::Unsubscribe(_)));
-        if !begun.subscriptions.unconfirmed.is_empty() && !is_subscribing {
+        if begun.subscriptions.has_unconfirmed() && !is_subscribing {
             return NextStep::Wait;
         }
         if version == Version::Resp2 && begun.subscriptions.is_any() && !is_subscribing {
@@ -244,7 +222,7 @@ impl ConnectionState {
             }
             None => NextStep::Serve,
             // A request on the private connection must not overtake requests on the shared one.
-            Some(_) if !is_quiet && begun.subscriptions.unconfirmed.is_empty() => NextStep::Wait,
+            Some(_) if !is_quiet && !begun.subscriptions.has_unconfirmed() => NextStep::Wait,
             Some(_) => NextStep::Private,
         }
     }
@@ -257,7 +235,7 @@ impl ConnectionState {
             // After one refused WATCH the transaction lacks a guard, whatever the others do.
             Routing::Stateful(Stateful::Watch) if begun.watch == Watch::Nothing => begun.watch = Watch::Keys,
             Routing::Stateful(Stateful::Subscribe(topic) | Stateful::Unsubscribe(topic)) => {
-                begun.subscriptions.unconfirmed.push_back(Unconfirmed { topic, left: names });
+                begun.subscriptions.begin(topic, names);
             }
             _ => {}
         }
@@ -352,9 +330,10 @@ impl ConnectionState {
 
     /// Returns true if the private datastore connection holds state of the client.
     pub fn needs_private_connection(&self) -> bool {
-        self.0.as_ref().is_some_and(|begun| begun.watch == Watch::Keys || begun.subscriptions.are_begun())
+        self.0.as_ref().is_some_and(|begun| begun.watch == Watch::Keys) || self.has_subscriptions()
     }
 
+    /// Returns true if the client has a subscription, confirmed or not.
     pub fn has_subscriptions(&self) -> bool {
         self.0.as_ref().is_some_and(|begun| begun.subscriptions.are_begun())
     }
@@ -380,7 +359,7 @@ impl ConnectionState {
 
     pub fn summary(&self) -> StateSummary {
         let Some(begun) = &self.0 else { return StateSummary::default() };
-        let [channels, patterns, shard_channels] = begun.subscriptions.counts;
+        let [channels, patterns, shard_channels] = begun.subscriptions.counts();
         let queued = begun.transaction.as_ref().map(|transaction| transaction.shapes.len() as u32);
         let queued_bytes = begun.transaction.as_ref().map_or(0, |open| open.frames.len().saturating_sub(MULTI.len()));
         let is_watching = begun.watch != Watch::Nothing;
@@ -417,97 +396,6 @@ impl ActiveState {
             Some(transaction) => NextStep::Execute { transaction, is_watched },
             None => NextStep::Serve,
         }
-    }
-}
-
-impl Subscriptions {
-    fn is_any(&self) -> bool {
-        self.counts != [0; 3]
-    }
-
-    fn are_begun(&self) -> bool {
-        self.is_any() || !self.unconfirmed.is_empty()
-    }
-
-    fn on_push(&mut self, frame: &[u8]) -> Push {
-        if frame.starts_with(b"-") {
-            // The datastore refuses the oldest unconfirmed command.
-            return if self.unconfirmed.pop_front().is_some() { Push::Answer } else { Push::More };
-        }
-        let Some((topic, count)) = confirmation(frame) else { return Push::More };
-        // Redis counts channels and patterns together, shard channels separately.
-        let others = match topic {
-            Topic::Channel => self.counts[Topic::Pattern as usize],
-            Topic::Pattern => self.counts[Topic::Channel as usize],
-            Topic::ShardChannel => 0,
-        };
-        self.counts[topic as usize] = count.saturating_sub(others);
-        let Some(oldest) = self.unconfirmed.front_mut().filter(|oldest| oldest.topic == topic) else {
-            return Push::More;
-        };
-        let is_last = match &mut oldest.left {
-            Some(left) => {
-                *left -= 1;
-                *left == 0
-            }
-            None => self.counts[topic as usize] == 0,
-        };
-        if !is_last {
-            return Push::More;
-        }
-        self.unconfirmed.pop_front();
-        Push::Answer
-    }
-}
-
-/// Returns the kind and the new count of subscriptions in a confirmation. `None` if the frame is a message.
-fn confirmation(frame: &[u8]) -> Option<(Topic, u32)> {
-    let kind = frame.split(|byte| *byte == b'\n').nth(2)?.strip_suffix(b"\r")?;
-    let topic = match kind {
-        b"subscribe" | b"unsubscribe" => Topic::Channel,
-        b"psubscribe" | b"punsubscribe" => Topic::Pattern,
-        b"ssubscribe" | b"sunsubscribe" => Topic::ShardChannel,
-        _ => return None,
-    };
-    // The count is the last element and contains no colon.
-    let count = &frame[memchr::memrchr(b':', frame)? + 1..];
-    Some((topic, u32::try_from(canonical(count.strip_suffix(b"\r\n")?)?).ok()?))
-}
-
-/// Handles a request of a subscribed RESP2 client, which could not distinguish other replies from messages.
-fn while_subscribed(request: &Request<'_>, reply: &mut Vec<u8>) -> NextStep {
-    match request.command.name {
-        "quit" | "reset" => NextStep::Serve,
-        "ping" if request.args > 2 => say("ERR wrong number of arguments for 'ping' command", reply),
-        "ping" => {
-            encode::array_head(2, reply);
-            encode::bulk(b"pong", reply);
-            encode::bulk(request.argument(1).unwrap_or_default(), reply);
-            NextStep::Reply
-        }
-        _ => {
-            let name = request.command.full_name();
-            let code = if name == "exec" { "EXECABORT Transaction discarded because of:" } else { "ERR" };
-            let allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET";
-            say(&format!("{code} Can't execute '{name}': only {allowed} are allowed in this context"), reply)
-        }
-    }
-}
-
-/// Confirms UNSUBSCRIBE for a client without subscriptions.
-fn confirm_nothing(request: &Request<'_>, version: Version, reply: &mut Vec<u8>) {
-    let mut confirm = |name: Option<&[u8]>| {
-        encode::push_head(3, version, reply);
-        encode::bulk(request.command.name.as_bytes(), reply);
-        match name {
-            Some(name) => encode::bulk(name, reply),
-            None => encode::null(version, reply),
-        }
-        encode::integer(0, reply);
-    };
-    match request.args {
-        1 => confirm(None),
-        _ => request.arguments().skip(1).for_each(|name| confirm(Some(name))),
     }
 }
 
