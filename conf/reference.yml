@@ -212,7 +212,7 @@ dyn_o_mite:
   # Bytes, 0 to 1099511627776
   hints_bytes_max: 67108864
 
-  # A replica that is down for longer is rebuilt from another one when it returns.
+  # In plain replication, a replica that is down for longer is rebuilt when it returns.
   # Milliseconds, 1 to 2147483647
   hints_age_max: 10800000
 

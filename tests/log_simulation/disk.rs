@@ -50,7 +50,7 @@ impl Files {
     pub fn piece(&self, shard: u64, piece: FilePiece) -> &[u8] {
         let file = self.of(shard).nth_back(piece.age as usize);
         let rest = file.and_then(|File(bytes, ..)| bytes.get(piece.offset as usize..)).unwrap_or_default();
-        &rest[..rest.len().min(FilePiece::BYTES_MAX)]
+        &rest[..rest.len().min(piece.bytes_max)]
     }
 
     pub fn read(&mut self) -> Vec<Recovered> {

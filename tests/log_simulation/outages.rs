@@ -61,6 +61,11 @@ fn read(world: &mut World, line: &str) -> String {
     world.nodes[0].datastore.ask(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), millis).join(" ")
 }
 
+fn count_keys(world: &mut World, at: usize) -> i64 {
+    let millis = world.wall_millis(at);
+    dynomite_log::Value::of(&world.nodes[at].datastore.execute(&words("DBSIZE"), millis)).integer().unwrap()
+}
+
 fn lost(world: &World) -> u64 {
     world.nodes.iter().map(|node| node.writer.as_ref().unwrap().status().loss.entries).max().unwrap()
 }
@@ -164,6 +169,29 @@ fn a_long_backlog_crosses_the_distance_once() {
         assert_eq!(keys(&mut world).len(), 1000);
         let sent = world.nodes[0].sent.1 - before;
         assert!((10_000_000..13_500_000).contains(&sent), "{sent} bytes with disk {disk_factor}");
+    }
+}
+
+#[test]
+fn a_rack_that_returns_over_a_slow_link_serves_and_is_shown_as_behind_until_it_has_all_keys() {
+    for disk_factor in [SMALL_DISK, LARGE_DISK] {
+        let mut world = start(&[3], disk_factor);
+        cut(&mut world, 2);
+        for round in 0..400 {
+            let pairs: String = (0..2).map(|key| format!(" {round}:{key} {}", "x".repeat(5000))).collect();
+            assert_eq!(ask(&mut world, 0, 0, &format!("MSET{pairs}")), "+OK\r\n");
+        }
+        world.nodes.iter_mut().for_each(|node| node.bandwidth = Some(400_000));
+        world.cuts.clear();
+        world.run(1000);
+        while let size @ ..800 = count_keys(&mut world, 2) {
+            let peers = world.nodes[0].writer.as_ref().unwrap().status().peers;
+            assert!(peers.iter().any(|peer| peer.age.as_secs() >= 2), "{size} keys, {peers:?}");
+            [0, 1, 2].into_iter().for_each(|at| world.send(at, 100 + at, &words("GET none")));
+            world.run(1000);
+            assert_eq!([0, 1, 2].map(|at| replies(&mut world, 100 + at)), ["$-1\r\n"; 3], "disk {disk_factor}");
+        }
+        assert_eq!(keys(&mut world).len(), 800);
     }
 }
 

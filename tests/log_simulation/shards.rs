@@ -50,7 +50,7 @@ fn a_flush_of_each_shard_leaves_the_later_writes_of_the_others() {
 #[test]
 fn a_flush_of_many_keys_takes_short_steps() {
     let mut world = start(&[&[0], &[0, HALF], &[0]]);
-    let pairs: String = (0..5000).map(|key| format!(" {{a}}{key} 1")).collect();
+    let pairs: String = (0..20_000).map(|key| format!(" {{a}}{key} 1")).collect();
     assert_eq!(ask(&mut world, 0, 0, &format!("MSET{pairs}")), "+OK\r\n");
     world.send(0, 0, &words("FLUSHALL"));
     let mut sizes = std::collections::BTreeSet::new();
@@ -60,8 +60,8 @@ fn a_flush_of_many_keys_takes_short_steps() {
         let size = dynomite_log::Value::of(&world.nodes[0].datastore.execute(&words("DBSIZE"), millis)).integer();
         sizes.extend(size);
     }
-    assert!(sizes.iter().zip(sizes.iter().skip(1)).all(|(after, before)| before - after < 1100), "{sizes:?}");
-    assert!(sizes.contains(&5000) && keys(&mut world).is_empty());
+    assert!(sizes.iter().zip(sizes.iter().skip(1)).all(|(after, before)| before - after < 5100), "{sizes:?}");
+    assert!(sizes.contains(&20_000) && keys(&mut world).is_empty());
 }
 
 #[test]

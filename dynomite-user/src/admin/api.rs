@@ -128,8 +128,12 @@ documents! {
         diverged_from: String,
         /// How often the datastore has had under half of the keys of the other replicas since the node's start.
         shortfalls: u64,
+        /// How much of their memory the names of the keys take that an absent replica lacks.
+        reduced_percent: u64,
         /// The entries whose writes no replica has, until an operator accepts that.
-        lost_entries: u64 }
+        lost_entries: u64,
+        /// All those writes have lost conflicts after a long outage.
+        lost_in_conflicts: bool }
     /// A node's hints for others, and its last anti-entropy run if there was one.
     struct Healing { hints: u64, hint_bytes: u64, hints_dropped: u64, keys_healed: u64, comparison: Option<Comparison> }
     struct Comparison { age_seconds: u64, keys_differing: u64, keys_undecided: u64 }

@@ -17,6 +17,7 @@ const BALANCE_PERCENT: u64 = 125;
 const BALANCE_KEYS: u64 = 1000;
 const BALANCE_BYTES: u64 = 64 << 20;
 const MEMORY_PERCENT: u64 = 90;
+const REDUCED_PERCENT: u64 = 50;
 /// Clocks that are synchronized differ by far less.
 const CLOCK_SECONDS: u64 = 1;
 
@@ -63,7 +64,7 @@ pub fn judge(members: &[MemberRow]) -> api::Check {
             None => found.problem(
                 &address,
                 "its stats port does not answer, so the node is not checked",
-                "let its stats_listen have the same port, and an address that this host reaches",
+                "check the network; its stats_listen needs the same port, and an address that this host reaches",
             ),
         }
     }
@@ -244,10 +245,23 @@ fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
         }
         if log.state.ends_with("FULL") {
             found.problem(address, "its log is full, so writes fail", "bring back the missing replicas");
+        } else if log.reduced_percent >= REDUCED_PERCENT {
+            let finding = format!("the keys that another replica lacks take {} % of their memory", log.reduced_percent);
+            found.warning(address, finding, "bring back the missing replicas, or raise log_bytes_max and reload");
         }
     }
     let losers: Vec<String> = logs().filter(|(_, log)| log.lost_entries > 0).map(|(one, _)| one.address()).collect();
-    if !losers.is_empty() {
+    if !losers.is_empty() && logs().all(|(_, log)| log.lost_entries == 0 || log.lost_in_conflicts) {
+        let finding = format!(
+            "writes to the keys of {} are lost or may be, because both sides of a long outage wrote more than the log keeps",
+            losers.join(", ")
+        );
+        found.problem(
+            "cluster",
+            finding,
+            "read the keys' names in the nodes' logs, and run `dynomite admin accept-loss`",
+        );
+    } else if !losers.is_empty() {
         let finding =
             format!("writes to the keys of {} are lost, because no datastore and no log had them", losers.join(", "));
         found.problem("cluster", finding, "run `dynomite restore` with a backup, or `dynomite admin accept-loss`");
@@ -426,6 +440,13 @@ mod tests {
             let log = api::LogStatus { clock_difference_seconds, clock_wrong, ..log };
             finds(line, |report| report.figures.log = Some(log));
         }
+        let led = || api::LogStatus { enabled: true, leader: "a:1".into(), ..Default::default() };
+        finds("WARNING  b:1: the keys that another replica lacks take 60 %", |report| {
+            report.figures.log = Some(api::LogStatus { reduced_percent: 60, ..led() });
+        });
+        finds("PROBLEM  cluster: writes to the keys of b:1 are lost or may be, because both sides", |report| {
+            report.figures.log = Some(api::LogStatus { lost_entries: 1, lost_in_conflicts: true, ..led() });
+        });
         finds("WARNING  cluster: writes can be lost", |report| report.figures.log = Some(api::LogStatus::default()));
         finds("WARNING  cluster: the nodes have the versions", |report| report.figures.version = "2".into());
         finds("WARNING  b:1: it has more than the others", |report| report.datastore.as_mut().unwrap().keys *= 2);

@@ -180,7 +180,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                  is rebuilt. 0: no hints.",
                 |config, value| config.hints_bytes_max = value.number();
             "hints_age_max" Millis(1, MAX), Is("10800000"),
-                "A replica that is down for longer is rebuilt from another one when it returns.",
+                "In plain replication, a replica that is down for longer is rebuilt when it returns.",
                 |config, value| config.hints_age_max = value.millis();
             "heal_keys_per_second" Count(1, 10_000_000), Usually("25000"),
                 "How many keys the node copies in a second when its datastore has missed writes. A higher rate \

@@ -205,9 +205,9 @@ impl Files {
     }
 
     pub fn read_piece(&self, shard: u64, piece: FilePiece) -> io::Result<Vec<u8>> {
-        let (mut file, mut bytes) = (self.open_by_age(shard, piece.age)?, Vec::with_capacity(FilePiece::BYTES_MAX));
+        let (mut file, mut bytes) = (self.open_by_age(shard, piece.age)?, Vec::with_capacity(piece.bytes_max));
         file.seek(io::SeekFrom::Start(piece.offset))?;
-        file.take(FilePiece::BYTES_MAX as u64).read_to_end(&mut bytes)?;
+        file.take(piece.bytes_max as u64).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 

@@ -45,6 +45,7 @@ pub mod message;
 pub mod outbox;
 mod peers;
 mod phase;
+mod portion;
 mod position;
 pub mod record;
 mod recorder;

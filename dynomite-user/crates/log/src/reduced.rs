@@ -143,13 +143,12 @@ impl Reduced {
     }
 
     /// Returns the keys in the buckets from `first` on with writes that `logged` lacks, and the next bucket.
-    pub fn page(&self, first: u16, logged: &Vector) -> (Vec<(Bytes, Written)>, Option<u16>) {
-        /// A page ends at this size, or when so many keys were read for it.
-        const BYTES_MAX: usize = 512 << 10;
+    pub fn page(&self, first: u16, logged: &Vector, bytes_max: usize) -> (Vec<(Bytes, Written)>, Option<u16>) {
+        /// A page also ends when so many keys were read for it.
         const KEYS_MAX: usize = 50_000;
         let (mut keys, mut bytes, mut read) = (Vec::new(), 0, 0);
         for (number, rows) in self.keys.buckets(first) {
-            if bytes >= BYTES_MAX || read >= KEYS_MAX {
+            if bytes >= bytes_max || read >= KEYS_MAX {
                 return (keys, Some(number));
             }
             for (key, packed) in rows.inspect(|_| read += 1) {
@@ -168,7 +167,7 @@ impl Reduced {
         self.extent.as_ref().filter(|extent| logged.includes(&extent.keys_from))?;
         let (mut keys, mut next) =
             (Vec::new(), self.flushes().all(|flush| flush.is_within(logged)).then_some(Some(0))?);
-        while let Some((page, after)) = next.map(|bucket| self.page(bucket, logged)) {
+        while let Some((page, after)) = next.map(|bucket| self.page(bucket, logged, usize::MAX)) {
             keys.extend(page.into_iter().map(|(key, _)| key));
             next = after;
         }

@@ -92,6 +92,8 @@ pub struct Status {
     /// Without a leader: the replicas of this datacenter that an election needs and cannot reach.
     pub awaited: Vec<NodeId>,
     pub bytes: usize,
+    /// How much of their room the keys of reduced entries take, in the fullest shard. 0: no entry is reduced.
+    pub reduced_percent: u64,
     pub is_full: bool,
     /// A majority of the replicas disagrees with this node's clock.
     pub has_wrong_clock: bool,
@@ -137,11 +139,11 @@ impl Status {
             all.extend(ids.into_iter().filter(|id| !all.contains(id)).collect::<Vec<_>>());
         }
         self.diverged_entries = [0, 1].map(|side| self.diverged_entries[side] + shard.diverged_entries[side]);
+        self.reduced_percent = self.reduced_percent.max(shard.reduced_percent);
         self.is_full |= shard.is_full;
         self.has_wrong_clock |= shard.has_wrong_clock;
         self.has_foreign_keys |= shard.has_foreign_keys;
-        let entries = self.loss.entries.saturating_add(shard.loss.entries);
-        self.loss = Loss { entries, ..self.loss.max(shard.loss) };
+        self.loss = self.loss.joined(shard.loss);
         self.unapplied += shard.unapplied;
         self.keys_in_doubt += shard.keys_in_doubt;
         self.keys_refused += shard.keys_refused;

@@ -140,6 +140,8 @@ impl LogStatus {
             version_max,
             diverged_from,
             lost_entries: log["lost_entries"].as_u64().unwrap_or(0),
+            lost_in_conflicts: log["lost_in"] == "conflicts",
+            reduced_percent: log["reduced_percent"].as_u64().unwrap_or(0),
             shortfalls: log["shortfalls"].as_u64().unwrap_or(0),
             enabled: log["enabled"] == 1,
             state,

@@ -96,6 +96,11 @@ impl Sections for ShownLog {
             "entries whose writes no replica has, until admin accept-loss or a restore",
             status.loss.entries,
         );
+        section.text(
+            "lost_in",
+            "conflicts, if all those writes have lost against others after a long outage",
+            if status.loss.is_conflict { "conflicts" } else { "" }.to_owned(),
+        );
         section.gauge(
             "lost_at_seconds",
             "when the last of those losses was found, in seconds since 1970",
@@ -128,6 +133,11 @@ impl Sections for ShownLog {
         section.gauge("term", "the last term that this replica has granted", status.term);
         section.gauge("bytes", "the size of the entries that the log keeps", status.bytes as u64);
         section.gauge(
+            "reduced_percent",
+            "how much of their memory the keys of a long outage take",
+            status.reduced_percent,
+        );
+        section.gauge(
             "full",
             "1 while the log is at log_bytes_max, so that writes fail after the timeout",
             status.is_full.into(),
@@ -159,7 +169,11 @@ impl Sections for ShownLog {
             ("decisions_void", "decisions that were executed here and never committed", counts.decisions_void),
             ("calls_forwarded", "runs of requests that were sent to another node", counts.calls_forwarded),
             ("calls_failed", "runs of requests that got an error of the log", counts.calls_failed),
-            ("entries_overflowed", "entries that were dropped before all replicas had them", counts.entries_overflowed),
+            (
+                "entries_overflowed",
+                "entries that left the memory before all replicas had them",
+                counts.entries_overflowed,
+            ),
             ("rebuilds", "rebuilds of the datastore that have begun", counts.rebuilds),
             ("shortfalls", "times that the datastore had under half of the other replicas' keys", counts.shortfalls),
             ("keys_deleted", "keys that were deleted because other nodes own them", counts.keys_deleted),

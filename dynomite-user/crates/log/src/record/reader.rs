@@ -14,11 +14,8 @@ pub struct FilePiece {
     /// The number of later files of the shard.
     pub age: u64,
     pub offset: u64,
+    pub bytes_max: usize,
     pub(crate) asker: NodeId,
-}
-
-impl FilePiece {
-    pub const BYTES_MAX: usize = 1 << 20;
 }
 
 #[derive(Clone, Default)]

@@ -1,8 +1,13 @@
 //! Serves the entries that have left the memory from the log's files. The writer's caller reads those files, a piece at a time.
 
+use std::collections::BTreeMap;
+
+use dynomite_base::Moment;
+
 use super::Replica;
 use crate::context::Context;
 use crate::message::Message;
+use crate::portion::Portion;
 use crate::position::{NodeId, Vector};
 use crate::record::{FilePiece, Reader};
 
@@ -15,17 +20,34 @@ struct Walk {
     /// `Archive::numbers`.
     file: u64,
     reader: Reader,
+    bytes_max: usize,
     /// Its `Fetch` has no answer yet.
     is_waiting: bool,
 }
 
 #[derive(Clone, Default)]
-pub struct Backlog(Vec<Walk>);
+pub struct Backlog {
+    walks: Vec<Walk>,
+    /// The size of the answers to each replica that catches up.
+    portions: BTreeMap<NodeId, Portion>,
+}
+
+impl Backlog {
+    /// Call this once for each question of that replica.
+    pub fn next_portion(&mut self, asker: NodeId, now: Moment) -> usize {
+        self.portions.entry(asker).or_default().next(now)
+    }
+
+    /// The replica has got its last part.
+    pub fn end_transfer(&mut self, asker: NodeId) {
+        self.portions.entry(asker).or_default().end_transfer();
+    }
+}
 
 impl Replica {
     /// Returns false if the files do not have the entries behind `logged`.
-    pub(super) fn fetch_from_files(&mut self, asker: NodeId, logged: &Vector) -> bool {
-        let walk = self.backlog.0.extract_if(.., |walk| walk.asker == asker).next();
+    pub(super) fn fetch_from_files(&mut self, asker: NodeId, logged: &Vector, bytes_max: usize) -> bool {
+        let walk = self.backlog.walks.extract_if(.., |walk| walk.asker == asker).next();
         let is_offered = self.files_from().is_some_and(|first| logged.includes(&first));
         let Some(file) =
             self.archive.file_behind(logged).filter(|_| is_offered && !logged.includes(self.store.floor()))
@@ -36,7 +58,7 @@ impl Replica {
             Some(walk) => (walk.file, walk.reader),
             None => (file, Reader::default()),
         };
-        self.backlog.0.push(Walk { asker, position: logged.clone(), file, reader, is_waiting: true });
+        self.backlog.walks.push(Walk { asker, position: logged.clone(), file, reader, bytes_max, is_waiting: true });
         true
     }
 
@@ -47,14 +69,15 @@ impl Replica {
         let piece = |walk: &Walk| FilePiece {
             age: numbers.end - 1 - walk.file,
             offset: walk.reader.offset(),
+            bytes_max: walk.bytes_max,
             asker: walk.asker,
         };
-        cx.out.pieces.extend(self.backlog.0.iter().filter(|walk| walk.is_waiting).map(piece));
+        cx.out.pieces.extend(self.backlog.walks.iter().filter(|walk| walk.is_waiting).map(piece));
     }
 
     /// A replica that waits is told so, and then looks for another way.
     fn end_walks(&mut self, ends: impl Fn(&Walk) -> bool, cx: &mut Context) {
-        for walk in self.backlog.0.extract_if(.., |walk| ends(walk) || !self.reduced.is_active()) {
+        for walk in self.backlog.walks.extract_if(.., |walk| ends(walk) || !self.reduced.is_active()) {
             if walk.is_waiting {
                 cx.send(walk.asker, Message::Entries { entries: Vec::new(), more: Some(false) });
             }
@@ -63,7 +86,7 @@ impl Replica {
 
     pub fn on_file_piece(&mut self, piece: FilePiece, bytes: &[u8], cx: &mut Context) {
         let is_meant = |walk: &&mut Walk| walk.asker == piece.asker && walk.reader.offset() == piece.offset;
-        let Some(walk) = self.backlog.0.iter_mut().find(is_meant).filter(|walk| walk.is_waiting) else { return };
+        let Some(walk) = self.backlog.walks.iter_mut().find(is_meant).filter(|walk| walk.is_waiting) else { return };
         let mut entries = walk.reader.read(bytes);
         entries.retain(|entry| !entry.is_within(&walk.position));
         let mut has_hole = bytes.is_empty() && piece.age == 0;

@@ -125,11 +125,14 @@ impl Replica {
         cx.send(list.source, Message::WantPage { id, bucket, logged: self.store.logged().clone() });
     }
 
-    pub(super) fn on_want_page(&self, to: NodeId, (id, bucket): (u64, u16), logged: &Vector, cx: &mut Context) {
+    pub(super) fn on_want_page(&mut self, to: NodeId, (id, bucket): (u64, u16), logged: &Vector, cx: &mut Context) {
         if self.reduced.extent().is_none_or(|extent| !logged.includes(&extent.keys_from)) {
             return;
         }
-        let (keys, next) = self.reduced.page(bucket, logged);
+        let (keys, next) = self.reduced.page(bucket, logged, self.backlog.next_portion(to, cx.now));
+        if next.is_none() {
+            self.backlog.end_transfer(to);
+        }
         let is_wanted = |key: &[u8]| self.dirty.trouble(key) > Some(Trouble::Differs) || !self.phase.is_whole();
         let keys = keys.into_iter().map(|(key, written)| (is_wanted(&key), key, written)).collect();
         let flushes = self.reduced.flushes().filter(|flush| !flush.is_within(logged)).cloned().collect();
@@ -180,7 +183,9 @@ impl Replica {
         if own.overwritten > theirs.last {
             return None;
         }
-        self.losses.keys_overruled += u64::from(self.dirty.stale().get(key).is_none());
+        if self.dirty.stale().get(key).is_none() {
+            self.losses.on_overruled(key);
+        }
         Some(Staleness::Prevails)
     }
 

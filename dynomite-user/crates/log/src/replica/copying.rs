@@ -19,6 +19,7 @@ use crate::dirty::{ANSWER_TIMEOUT, DirtyKey};
 use crate::effect::{Effect, Head, Kind, move_into};
 use crate::message::{Content, Image, Message, Trouble};
 use crate::peers::HEARD_FOR;
+use crate::portion::Portion;
 use crate::position::{NodeId, Vector};
 use crate::stale::Staleness;
 use crate::version::Version;
@@ -26,7 +27,7 @@ use crate::view::View;
 
 /// The dirty keys are searched for due images so often.
 const IMAGE_PERIOD: Duration = Duration::from_millis(20);
-/// The number of keys in one batch or question adapts, so that their values have about this size.
+/// The number of images in one batch adapts, so that they have about this size.
 const BYTES_WANTED: usize = 2 << 20;
 /// A question to another datacenter must fill a long round trip. Its answer comes in parts.
 pub const FAR_KEYS_MAX: usize = 16_000;
@@ -46,6 +47,7 @@ pub struct Copying {
     /// The number of its keys, and the number and the size of the values that have come.
     expected: usize,
     received: (usize, usize),
+    portion: Portion,
     /// Each answer waits until the datastore has the entries that its images contain.
     answers: VecDeque<(Vec<Image>, Vector, Moment)>,
     /// The time that is added to `ANSWER_TIMEOUT`, because answers have come too late.
@@ -76,20 +78,21 @@ impl Copying {
         self.keys.clamp(8, PART_KEYS)
     }
 
-    fn adapt(&mut self, keys: usize, bytes: usize) {
-        self.keys = (BYTES_WANTED * keys / bytes.max(1)).min(2 * self.keys.max(8)).clamp(1, FAR_KEYS_MAX);
+    fn adapt(&mut self, (keys, bytes): (usize, usize), bytes_wanted: usize) {
+        self.keys = (bytes_wanted * keys / bytes.max(1)).min(2 * self.keys.max(8)).clamp(1, FAR_KEYS_MAX);
     }
 
     /// The question with this id has got an answer, which may be a part.
     fn on_answer(&mut self, id: u64, from: NodeId, images: &[Image], now: Moment) {
-        let bytes: usize = images.iter().flat_map(|image| &image.dump).map(Bytes::len).sum();
+        let bytes: usize = images.iter().map(|image| image.key.len() + image.dump.as_ref().map_or(0, Bytes::len)).sum();
         self.received = (self.received.0 + images.len(), self.received.1 + bytes);
         (self.has_timed_out, self.answered) = (false, Some((from, now)));
         if images.len() == PART_KEYS && self.received.0 < self.expected && self.overtaken != Some(id) {
             self.asked = Some((id, from, now));
         } else {
             (self.asked, self.overtaken) = (None, None);
-            self.adapt(self.received.0, self.received.1);
+            self.portion.end(now);
+            self.adapt(self.received, self.portion.bytes());
         }
     }
 
@@ -202,6 +205,7 @@ impl Replica {
                 let id = cx.random.u64(..);
                 copying.overtaken = copying.asked.replace((id, source, cx.now)).map(|(id, ..)| id);
                 (copying.expected, copying.received) = (keys.len(), (0, 0));
+                copying.portion.begin(cx.now);
                 copying.asks_at = cx.now + Duration::from_secs(1) * keys.len() as u32 / rate;
                 return cx.send(source, Message::Want { id, keys, after: self.applied.clone() });
             }
@@ -323,7 +327,9 @@ impl Replica {
         let keys = self.dirty.without_better_value(self.streams.is_catching_up(), cx);
         self.report_expired(&keys, cx);
         for key in keys {
-            self.losses.keys_overruled += u64::from(self.dirty.stale().get(&key) > Some(Staleness::Prevails));
+            if self.dirty.stale().get(&key) > Some(Staleness::Prevails) {
+                self.losses.on_overruled(&key);
+            }
             if self.dirty.trouble(&key) == Some(Trouble::Tainted) {
                 cx.calls.on_void_kept(cx.now);
             }
@@ -418,7 +424,7 @@ impl Replica {
             self.dirty.clear(key, &mut cx.out.records);
         }
         if !flight.imaged.is_empty() {
-            self.copying.adapt(flight.imaged.len(), effects.len());
+            self.copying.adapt((flight.imaged.len(), effects.len()), BYTES_WANTED);
         }
     }
 }

@@ -25,11 +25,13 @@ use crate::entry::{Decision, Entry};
 use crate::message::Trouble;
 use crate::position::Origin;
 use crate::reduced::Dropped;
-use crate::scan::{START, STEP, Scan};
+use crate::scan::{START, Scan};
 use crate::view::View;
 
 /// A script, in which a datastore without memory gets the batch, cannot pass many more words to a command.
 const KEYS_MAX: usize = 1000;
+/// All requests wait for a flush, so its steps are as long as a datastore takes a few milliseconds for.
+const STEP: &[u8] = b"5000";
 
 #[derive(Clone)]
 pub struct Listing {

@@ -1,6 +1,7 @@
 //! Finds the writes that no datastore has any more, and reports them as a `Loss`.
 
 use bytes::Bytes;
+use dynomite_protocol::Database;
 
 use super::Replica;
 use crate::context::Context;
@@ -16,30 +17,48 @@ use crate::view::View;
 #[derive(Clone, Default)]
 pub struct Found {
     /// The keys of which no replica has all writes. The value with the later stamp stays.
-    pub keys_overruled: u64,
+    keys_overruled: u64,
+    /// The first ones of them, for the operator.
+    named: Vec<String>,
     /// The effects that may have replaced a later write, whose key the log has forgotten.
     pub effects_unmerged: u64,
     /// The sum of both since the last acceptance.
     reported: u64,
 }
 
+impl Found {
+    pub fn on_overruled(&mut self, key: &[u8]) {
+        const NAMED_MAX: usize = 10;
+        self.keys_overruled += 1;
+        if self.named.len() < NAMED_MAX {
+            let bare = Database::of_name(key).1;
+            self.named.push(format!("\"{}\"", bare[..bare.len().min(200)].escape_ascii()));
+        }
+    }
+}
+
 impl Replica {
     pub(super) fn report_found(&mut self, cx: &mut Context) {
-        let Found { keys_overruled, effects_unmerged, reported } = std::mem::take(&mut self.losses);
-        let known = self.loss(cx).entries;
-        let causes = [
-            (
-                keys_overruled,
-                "a long outage has left only their keys in the log, and the other side has written these later or lost its data",
-            ),
-            (effects_unmerged, "they may have met later writes, of which the log has forgotten even the keys"),
-        ];
-        self.losses.reported = reported.min(known);
-        for (count, why) in causes.into_iter().filter(|(count, _)| *count > 0 && Rule::Overruled.holds()) {
-            // Each replica of a side finds the same losses, and hears of those of the others.
-            self.losses.reported += count;
-            self.add_loss(count, self.losses.reported.saturating_sub(self.loss(cx).entries), why, cx);
+        let Found { keys_overruled, named, effects_unmerged, reported } = std::mem::take(&mut self.losses);
+        self.losses.reported = reported.min(self.loss(cx).entries);
+        if keys_overruled + effects_unmerged == 0 || !Rule::Overruled.holds() {
+            return;
         }
+        if keys_overruled > 0 {
+            tracing::error!(
+                "{keys_overruled} keys have lost the writes of one side of a long outage, among them {}",
+                named.join(", ")
+            );
+        }
+        if effects_unmerged > 0 {
+            tracing::error!(
+                "{effects_unmerged} writes of a long outage may have replaced later ones, whose keys the log has forgotten"
+            );
+        }
+        // Each replica of a side finds the same losses, and hears of those of the others.
+        self.losses.reported += keys_overruled + effects_unmerged;
+        let further = self.losses.reported.saturating_sub(self.loss(cx).entries);
+        self.loss.add(further, true, cx.wall_micros, cx.accepted_micros);
     }
 
     /// Returns the loss that no operator has accepted.
@@ -105,14 +124,9 @@ impl Replica {
     }
 
     pub(super) fn report_loss(&mut self, entries: u64, why: &str, cx: &mut Context) {
-        self.add_loss(entries, entries, why, cx);
-    }
-
-    /// `further`: so many of the entries are in no earlier report.
-    fn add_loss(&mut self, entries: u64, further: u64, why: &str, cx: &mut Context) {
         tracing::error!(
             "the writes of {entries} entries are lost, because {why}; restore a backup, or run `dynomite admin accept-loss`"
         );
-        self.loss.add(further, cx.wall_micros, cx.accepted_micros);
+        self.loss.add(entries, false, cx.wall_micros, cx.accepted_micros);
     }
 }

@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dynomite_base::Moment;
 
 use super::Replica;
 use super::flight::Flight;
@@ -40,6 +41,8 @@ pub struct Reduction {
     is_blocked: bool,
     /// The reduced keys describe a datastore that has these entries. One that has restarted may get them again.
     described: Vector,
+    /// When the first reduced entry has arrived.
+    since: Option<Moment>,
 }
 
 impl Reduction {
@@ -47,6 +50,11 @@ impl Reduction {
     pub fn on_replay(&mut self, floor: &Vector) {
         self.described.join(floor);
     }
+}
+
+/// Returns the memory that the reduced keys may take.
+pub fn room_for_keys(view: &View) -> usize {
+    view.bytes_max / 4 * 3
 }
 
 impl Replica {
@@ -64,6 +72,11 @@ impl Replica {
         self.reduction.is_under_way
     }
 
+    /// Returns since when a replica lacks the reduced entries or their keys, at the latest.
+    pub(super) fn reduced_since(&self) -> Option<Moment> {
+        self.reduction.since
+    }
+
     /// Returns the position behind which the files have every entry.
     pub(super) fn files_from(&self) -> Option<Vector> {
         let mut first = self.reduced.extent()?.files_from.clone();
@@ -76,6 +89,13 @@ impl Replica {
     }
 
     pub(super) fn reduce_if_due(&mut self, cx: &mut Context) {
+        if self.reduced.is_active() {
+            // The files do not have that time.
+            self.reduction.since.get_or_insert(cx.now);
+        } else {
+            let copies = |id| cx.peers.last_report(id).is_some_and(|one| one.history.has_stale_keys);
+            self.reduction.since.take_if(|_| !cx.others().any(|member| copies(member.id)));
+        }
         let high = cx.bytes_max / 8 * 7;
         if self.bytes() <= high && !self.reduction.is_under_way {
             return;
@@ -109,6 +129,7 @@ impl Replica {
         if cx.version >= Version::HISTORIES && !self.store.floor().includes(floor) {
             if !self.reduced.is_active() {
                 tracing::info!("another replica lacks more entries than the memory holds, so the log reduces them");
+                self.reduction.since = self.store.waiting_since(self.store.floor());
             }
             self.reduced.begin(self.store.floor());
             for entry in self.store.between(self.store.floor(), floor) {
@@ -127,7 +148,7 @@ impl Replica {
 
     /// Returns false if the reduced keys take too much room, and must stay all the same.
     fn make_room(&mut self, cx: &mut Context) -> bool {
-        let fits = |replica: &Replica| replica.reduced.bytes() <= cx.bytes_max / 4 * 3;
+        let fits = |replica: &Replica| replica.reduced.bytes() <= room_for_keys(cx);
         if !fits(self) {
             self.reduced.forget_elements();
         }

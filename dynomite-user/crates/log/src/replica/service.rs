@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Replica;
+use super::reduction::room_for_keys;
 use crate::entry::Entry;
 use crate::fault::Fault;
 use crate::members::Member;
@@ -107,7 +108,9 @@ impl Replica {
 
     /// Returns true if calls that follow a write of their client would get on faster at another replica.
     pub(super) fn lags(&self, view: &View) -> bool {
-        let oldest = self.store.next(&self.applied).filter(|entry| self.store.age_of(entry, view.now) >= LAG_MAX);
+        // A flush in steps takes as long at each replica.
+        let oldest = self.store.next(&self.applied).filter(|_| self.listing.is_none());
+        let oldest = oldest.filter(|entry| self.store.age_of(entry, view.now) >= LAG_MAX);
         let mut near = view.members.group().filter_map(|id| view.peers.report(id, view.now));
         oldest.is_some_and(|entry| {
             near.any(|report| entry.is_within(&report.applied) && report.applied.includes(&self.applied))
@@ -146,23 +149,30 @@ impl Replica {
                 files: self.archive.state(),
                 offer: self.offer(),
                 is_listing: self.bridge.is_listing(),
-                has_stale_keys: !self.dirty.stale().is_empty(),
-                is_fed_from_afar: self.streams.is_fed_from_afar(view.now),
+                has_stale_keys: !self.dirty.stale().is_empty() || self.bridge.due_flush().is_some(),
+                is_fed_from_afar: self.streams.is_fed_from_afar(view.now) && self.needs_more(),
             },
         }
     }
 
+    fn needs_more(&self) -> bool {
+        self.streams.is_fetching() || self.dirty.wants_any() || self.dirty.stale().wants_any() || !self.phase.is_whole()
+    }
+
     pub fn describe(&self, view: &View) -> Status {
         let lag = |member: &Member| {
-            let mut applied =
-                view.peers.last_report(member.id).map(|report| report.applied.clone()).unwrap_or_default();
+            let report = view.peers.last_report(member.id);
+            let mut applied = report.map(|report| report.applied.clone()).unwrap_or_default();
             applied.raise(GENERATION, self.store.floor().get(GENERATION));
+            let lacks_reduced =
+                !applied.includes(self.store.floor()) || report.is_some_and(|one| one.history.has_stale_keys);
+            let since = self.reduced_since().filter(|_| lacks_reduced).or_else(|| self.store.waiting_since(&applied));
             PeerLag {
                 id: member.id,
                 is_reachable: view.peers.is_reachable(member.id, view.now),
                 clock_difference: view.clocks.difference(member.id),
                 entries: self.store.logged().beyond(&applied),
-                age: self.store.waiting_since(&applied).map_or(Duration::ZERO, |since| view.now.since(since)),
+                age: since.map_or(Duration::ZERO, |since| view.now.since(since)),
             }
         };
         let why = self.why_unable(view).map(str::to_owned);
@@ -172,6 +182,7 @@ impl Replica {
             leader: self.election.leader(view),
             term: self.election.voted().0,
             awaited: self.election.awaited(view).into_iter().chain(self.awaited_witnesses(view)).collect(),
+            reduced_percent: (100 * self.reduced.bytes()).div_ceil(room_for_keys(view).max(1)) as u64,
             is_full: self.is_full(view),
             has_wrong_clock: view.clocks.is_wrong(),
             has_foreign_keys: matches!(self.phase.stage(), Stage::Foreign),

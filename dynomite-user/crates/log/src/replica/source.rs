@@ -337,7 +337,9 @@ impl Replica {
 
     fn found(&mut self, unheard: Vec<NodeId>, cx: &mut Context) {
         self.identity.found(cx.reachable().map(|(_, report)| report.origin).collect(), unheard);
-        self.losses.keys_overruled += self.dirty.stale().len() as u64;
+        if let stale @ 1.. = self.dirty.stale().len() {
+            self.report_loss(stale as u64, "no datastore has them, and the logs have only their keys", cx);
+        }
         self.forget_stale_keys();
         self.dirty.clear_unless(|_| false, &mut cx.out.records);
         self.become_whole(cx);

@@ -19,8 +19,6 @@ use crate::view::View;
 
 /// The limit of the entries that wait for earlier ones. Those that are dropped are fetched later.
 const EARLY_BYTES_MAX: usize = 64 << 20;
-/// The size of the answer to one `Fetch`.
-const FETCH_BYTES: usize = 2 << 20;
 /// A `Fetch` without an answer is repeated after this time, or when its receiver is no longer heard.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// After a start the replica waits so long for the reports of its datacenter.
@@ -195,16 +193,21 @@ impl Replica {
     }
 
     pub(super) fn on_fetch(&mut self, from: NodeId, logged: &Vector, cx: &mut Context) {
-        if self.fetch_from_files(from, logged) {
+        let bytes_max = self.backlog.next_portion(from, cx.now);
+        if self.fetch_from_files(from, logged, bytes_max) {
             return;
         }
         let (mut entries, mut bytes) = (Vec::new(), 0);
         let mut missing = self.store.beyond(logged).filter(|_| logged.includes(self.store.floor())).peekable();
-        while let Some(entry) = missing.next_if(|_| bytes < FETCH_BYTES) {
+        while let Some(entry) = missing.next_if(|_| bytes < bytes_max) {
             bytes += entry.bytes();
             entries.push(entry.clone());
         }
-        cx.send(from, Message::Entries { entries, more: Some(missing.peek().is_some()) });
+        let has_more = missing.peek().is_some();
+        if !has_more {
+            self.backlog.end_transfer(from);
+        }
+        cx.send(from, Message::Entries { entries, more: Some(has_more) });
     }
 
     pub(super) fn fetch(&mut self, from: NodeId, cx: &mut Context) {
