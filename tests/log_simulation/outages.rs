@@ -115,12 +115,12 @@ fn two_datacenters_merge_the_entries_in_their_files_without_a_loss() {
 }
 
 #[test]
-fn without_the_reduced_stamps_an_earlier_write_replaces_a_later_one() {
+fn without_the_reduced_stamps_conflicts_lose_writes() {
     WITHOUT.set(Some(Rule::Reduction));
     let mut world = partitioned(LARGE_DISK);
     world.cuts.clear();
     world.run(10_000);
-    assert_ne!(read(&mut world, "MGET text reset") + &read(&mut world, "HGET hash a"), "later 101later");
+    assert!(lost(&world) > 0);
 }
 
 #[test]
@@ -132,6 +132,37 @@ fn two_datacenters_with_only_the_keys_keep_the_later_writes_and_report_the_other
         assert_eq!(keys(&mut world).len(), 206);
         assert_eq!(read(&mut world, "MGET text sum reset kept served"), "later 2 1 1 400");
         assert_eq!(lost(&world), if without.is_none() { 3 } else { 0 });
+    }
+}
+
+#[test]
+fn a_removal_that_has_found_no_key_does_not_overrule_the_other_side() {
+    let mut world = start(&[1, 1], SMALL_DISK);
+    cut(&mut world, 1);
+    ask(&mut world, 0, 0, "SADD set a;HSET hash a 1;XADD stream 1-1 a 1");
+    ask(&mut world, 1, 1, "SREM set b;HDEL hash b;XTRIM stream MAXLEN 10");
+    [0, 1].into_iter().for_each(|at| overflow(&mut world, at));
+    world.cuts.clear();
+    assert_eq!(keys(&mut world).len(), 203);
+}
+
+#[test]
+fn sides_that_have_forgotten_their_keys_keep_the_later_writes_and_a_flush() {
+    for forgetting in [&[0][..], &[2], &[0, 2]] {
+        let mut world = start(&[2, 2], LARGE_DISK);
+        ask(&mut world, 0, 0, "SET flushed 1");
+        cut(&mut world, 2);
+        ask(&mut world, 2, 2, "SET early 1");
+        ask(&mut world, 0, 0, "FLUSHALL;SET one earlier;SET own 0");
+        ask(&mut world, 2, 2, "SET one later;SET other earlier");
+        ask(&mut world, 0, 0, "SET other later");
+        forgetting.iter().for_each(|at| overflow_keys(&mut world, *at));
+        [0, 2].into_iter().for_each(|at| overflow(&mut world, at));
+        assert!(serves_while_catching_up(&mut world, &[1, 3], "dc_one"), "{forgetting:?}");
+        assert_eq!(keys(&mut world).len(), 204, "{forgetting:?}");
+        assert_eq!(read(&mut world, "MGET one other own served"), "later later 0 200", "{forgetting:?}");
+        // The keys of one side only are in no report.
+        assert!((u64::from(forgetting.len() == 2)..10).contains(&lost(&world)), "{} with {forgetting:?}", lost(&world));
     }
 }
 

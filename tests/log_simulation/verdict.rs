@@ -214,8 +214,14 @@ fn excuse_overruled(history: &mut [Request], timeline: &Timeline) {
     for request in history.iter_mut().filter(|request| !request.is_read()) {
         let delivered = request.ended().saturating_add(SETTLING);
         let is_disturbed = timeline.calm_since(delivered).is_none_or(|since| since > request.began);
-        request.is_excused |=
-            is_disturbed && writes.iter().any(|other| other.node != request.node && other.may_follow(request));
+        // A removal that has found no key gives way to earlier writes, too.
+        let found_nothing = request.reply.as_ref().is_none_or(|reply| reply.words.iter().any(|words| words == &["0"]));
+        let is_removal = request
+            .commands
+            .iter()
+            .any(|words| ["SREM", "HDEL", "ZREM", "XTRIM", "XDEL"].iter().any(|name| words[0] == *name));
+        let overrules = |other: &Request| other.may_follow(request) || is_removal && found_nothing;
+        request.is_excused |= is_disturbed && writes.iter().any(|other| other.node != request.node && overrules(other));
     }
 }
 

@@ -61,6 +61,8 @@ pub struct DirtyKey {
     /// Since when no other replica is known to have a better value.
     unanswered_since: Option<Moment>,
     staleness: Option<Staleness>,
+    /// The stale value of another replica ends with an earlier write.
+    has_prevailed: bool,
 }
 
 impl DirtyKey {
@@ -314,6 +316,7 @@ impl DirtyKeys {
                 is_urgent: false,
                 unanswered_since: None,
                 staleness: None,
+                has_prevailed: false,
             };
             self.keys.insert(Bytes::copy_from_slice(key), dirty);
             self.follow_staleness(key, now);

@@ -161,6 +161,12 @@ pub(crate) enum Message {
         logged: Vector,
     },
     Page(Box<Page>),
+    /// `Images`, and `Image::ends_with` of each one.
+    StampedImages {
+        id: u64,
+        images: Vec<(Image, u64)>,
+        taken: Vector,
+    },
 }
 
 impl Message {
@@ -171,7 +177,7 @@ impl Message {
             Message::Call { route: Route::HomeAfter(_), .. } => Version::HISTORIES,
             Message::WantSample { .. } | Message::Sample(_) | Message::Accepted(_) => Version::HISTORIES,
             Message::Piece(_) | Message::Heartbeat { .. } | Message::HeartbeatReply { .. } => Version::HISTORIES,
-            Message::WantPage { .. } | Message::Page(_) => Version::HISTORIES,
+            Message::WantPage { .. } | Message::Page(_) | Message::StampedImages { .. } => Version::HISTORIES,
             _ => Version::OLDEST,
         }
     }
@@ -196,12 +202,30 @@ impl Message {
         Message::Report(Box::new(report))
     }
 
-    /// Returns a report of any version as `Report`, and other messages as they are.
+    /// Returns the form in which this version sends images, and other messages as they are.
+    pub fn with_stamps(self, version: Version) -> Message {
+        let Message::Images { id, images, taken } = self else { return self };
+        if version < Version::HISTORIES || images.iter().all(|image| image.ends_with == 0) {
+            return Message::Images { id, images, taken };
+        }
+        let stamps: Vec<u64> = images.iter().map(|image| image.ends_with).collect();
+        Message::StampedImages { id, images: images.into_iter().zip(stamps).collect(), taken }
+    }
+
+    /// Returns reports of any version as `Report`, images as `Images`, and other messages as they are.
     pub fn received(self) -> Message {
-        let Message::FullReport(mut report, history, fault) = self else { return self };
-        report.replica.iter_mut().zip(history).for_each(|(replica, history)| replica.history = *history);
-        report.fault = fault;
-        Message::Report(report)
+        match self {
+            Message::FullReport(mut report, history, fault) => {
+                report.replica.iter_mut().zip(history).for_each(|(replica, history)| replica.history = *history);
+                report.fault = fault;
+                Message::Report(report)
+            }
+            Message::StampedImages { id, images, taken } => {
+                let images = images.into_iter().map(|(image, ends_with)| Image { ends_with, ..image }).collect();
+                Message::Images { id, images, taken }
+            }
+            other => other,
+        }
     }
 }
 
@@ -418,6 +442,9 @@ pub(crate) struct Image {
     pub trouble: Option<Trouble>,
     /// The key may have expired at the sender before an extension to this deadline. 0 stands for no such extension.
     pub extended_to: u64,
+    /// See `StaleKeys::ends_with`.
+    #[serde(skip)]
+    pub ends_with: u64,
 }
 
 /// Keys that a datastore has, each with its deadline.

@@ -16,12 +16,13 @@ pub struct Portion {
     bytes: usize,
     /// The shortest time that a part has taken.
     shortest: Duration,
-    began_at: Option<Moment>,
+    /// When the part on its way was sent, and its size.
+    sent: Option<(Moment, usize)>,
 }
 
 impl Default for Portion {
     fn default() -> Portion {
-        Portion { bytes: BYTES_MIN, shortest: Duration::MAX, began_at: None }
+        Portion { bytes: BYTES_MIN, shortest: Duration::MAX, sent: None }
     }
 }
 
@@ -30,27 +31,24 @@ impl Portion {
         self.bytes
     }
 
-    pub fn begin(&mut self, now: Moment) {
-        self.began_at = Some(now);
-    }
-
-    /// The part has arrived.
-    pub fn end(&mut self, now: Moment) {
-        let Some(time) = self.began_at.take().map(|at| now.since(at)) else { return };
+    /// A part of this size has taken this time.
+    pub fn adapt(&mut self, bytes: usize, time: Duration) {
         self.shortest = self.shortest.min(time);
         let factor = PERIOD.max(3 * self.shortest).div_duration_f64(time).min(4.0);
-        self.bytes = ((self.bytes as f64 * factor) as usize).clamp(BYTES_MIN, BYTES_MAX);
+        let fitting = (bytes as f64 * factor) as usize;
+        self.bytes = if factor < 1.0 { fitting } else { fitting.max(self.bytes) }.clamp(BYTES_MIN, BYTES_MAX);
     }
 
-    /// No question follows the last part, so its time stays unknown.
-    pub fn end_transfer(&mut self) {
-        self.began_at = None;
+    /// The sender of a part that is not the last one learns from the next question that the part has arrived.
+    pub fn on_sent(&mut self, bytes: usize, now: Moment) {
+        self.sent = Some((now, bytes));
     }
 
-    /// Returns the size of the next part for its sender, which learns from each question that the previous part has arrived.
-    pub fn next(&mut self, now: Moment) -> usize {
-        self.end(now);
-        self.begin(now);
+    /// Returns the size of the answer to a question.
+    pub fn on_question(&mut self, now: Moment) -> usize {
+        if let Some((at, bytes)) = self.sent.take() {
+            self.adapt(bytes, now.since(at));
+        }
         self.bytes
     }
 }
@@ -66,7 +64,9 @@ mod tests {
         {
             let (mut portion, mut now, mut millis) = (Portion::default(), Moment::default(), 0);
             for _ in 0..30 {
-                millis = round_trip + portion.next(now) as u64 / bytes_per_milli;
+                let bytes = portion.on_question(now);
+                portion.on_sent(bytes, now);
+                millis = round_trip + bytes as u64 / bytes_per_milli;
                 now = now + Duration::from_millis(millis);
             }
             assert!(expected.contains(&millis), "{millis} ms at {bytes_per_milli} bytes a millisecond");

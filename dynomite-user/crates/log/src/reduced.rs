@@ -190,9 +190,14 @@ impl Reduced {
         !std::mem::take(&mut self.elements).is_empty()
     }
 
-    /// Begins again behind this floor. The files stay.
+    /// Begins again behind this floor. The files and the flushes stay.
     pub fn forget_keys(&mut self, floor: &Vector) {
-        let extent = |old: Extent| Extent { keys_from: floor.clone(), files_from: old.files_from, ..Extent::default() };
+        let extent = |Extent { files_from, flushes, .. }| Extent {
+            keys_from: floor.clone(),
+            files_from,
+            flushes,
+            ..Extent::default()
+        };
         *self = Reduced { extent: self.extent.take().map(extent), ..Reduced::default() };
     }
 

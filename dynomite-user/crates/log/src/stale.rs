@@ -15,7 +15,7 @@ pub enum Staleness {
     Prevails,
     /// The key needs a copy. Until then requests use its value, as they did while the writes were out of reach.
     Behind,
-    /// The same, but this replica has the last write. Its value stays if no other replica has all writes.
+    /// The same, but this replica may have the last write. Its value stays if no other replica has all writes.
     Ahead,
     /// The key lacks a write at `dc_each_safe_quorum`, so decisions about it wait.
     Awaited,
@@ -51,8 +51,8 @@ pub struct StaleKeys {
 pub enum Saved {
     Needed(Vector),
     Keys(Part),
-    /// A further key, and the entries that its copy needs.
-    Ahead(Bytes, Vector),
+    /// A further key, the entries that its copy needs, and `StaleKeys::ends_with`.
+    Ahead(Bytes, Vector, u64),
 }
 
 fn decode(value: &[u8]) -> Option<Staleness> {
@@ -109,6 +109,17 @@ impl StaleKeys {
         }
     }
 
+    /// Returns the stamp of the last write that was applied on top of forgotten ones, in microseconds. 0: there is none.
+    pub fn ends_with(&self, key: &[u8]) -> u64 {
+        self.table.get(key).and_then(|value| value.get(1..)?.try_into().ok()).map_or(0, u64::from_le_bytes)
+    }
+
+    pub fn on_unmerged(&mut self, key: &[u8], micros: u64) {
+        if let Some(staleness) = self.get(key).filter(|_| micros > self.ends_with(key)) {
+            self.table.insert(key, &[&[staleness as u8][..], &micros.to_le_bytes()].concat());
+        }
+    }
+
     /// Returns false if the key was not stale.
     pub fn remove(&mut self, key: &[u8]) -> bool {
         self.get(key).into_iter().for_each(|before| self.counts[before as usize] -= 1);
@@ -136,7 +147,10 @@ impl StaleKeys {
     pub fn load(&mut self, saved: Saved) {
         match saved {
             Saved::Needed(needed) => self.needed = needed,
-            Saved::Ahead(key, entries) => self.raise(&key, Staleness::Ahead, &entries),
+            Saved::Ahead(key, entries, ends_with) => {
+                self.raise(&key, Staleness::Ahead, &entries);
+                self.on_unmerged(&key, ends_with);
+            }
             Saved::Keys(part) => {
                 let mut loaded = KeyTable::default();
                 loaded.load(part.clone());

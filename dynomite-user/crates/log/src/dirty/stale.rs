@@ -2,12 +2,22 @@
 
 use dynomite_base::Moment;
 
-use super::DirtyKeys;
+use super::{DirtyKey, DirtyKeys};
 use crate::message::Trouble;
 use crate::position::Vector;
 use crate::stale::{StaleKeys, Staleness};
 
+impl DirtyKey {
+    pub fn has_prevailed(&self) -> bool {
+        self.has_prevailed
+    }
+}
+
 impl DirtyKeys {
+    pub fn set_prevailed(&mut self, key: &[u8]) {
+        self.change(key, |dirty| dirty.has_prevailed = true);
+    }
+
     pub fn stale(&self) -> &StaleKeys {
         &self.stale
     }
@@ -18,6 +28,10 @@ impl DirtyKeys {
         if staleness == Staleness::Awaited || self.keys.contains_key(key) {
             self.admit(key, now);
         }
+    }
+
+    pub fn on_unmerged(&mut self, key: &[u8], micros: u64) {
+        self.stale.on_unmerged(key, micros);
     }
 
     /// No replica has entries beyond these.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use crate::effect::{Effect, Kind};
+use crate::effect::{ABSENT, Effect, Kind};
 use crate::encoding::write_value;
 use crate::entry::Entry;
 use crate::position::{Origin, Stamp, Vector};
@@ -19,6 +19,8 @@ const ORDERED: u8 = 16;
 const LACKS_ELEMENTS: u8 = 32;
 /// A client has waited until all datacenters had one of the writes.
 const AWAITED: u8 = 64;
+/// One of the writes is more than a removal from a key that did not exist.
+const CHANGES: u8 = 128;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
@@ -43,6 +45,12 @@ fn kinds_of(effect: &Effect) -> u8 {
     kind | effect.deadlines().next().map_or(0, |_| ORDERED)
 }
 
+fn finds_nothing(effect: &Effect) -> bool {
+    const REMOVALS: [&str; 10] =
+        ["srem", "hdel", "zrem", "ltrim", "xtrim", "xdel", "xack", "zremrangebyrank", "lpushx", "rpushx"];
+    effect.head.probe == ABSENT && REMOVALS.iter().any(|name| effect.is_named(name))
+}
+
 impl Written {
     /// Returns `None` for an effect that writes no key.
     pub fn of(entry: &Entry, effect: &Effect) -> Option<Written> {
@@ -54,7 +62,8 @@ impl Written {
             _ => (entry.stamp(), Stamp::default()),
         };
         let is_awaited = entry.decision.as_ref().is_some_and(|decision| decision.is_awaited_everywhere);
-        let kinds = kinds_of(effect) | if is_awaited { AWAITED } else { 0 };
+        let kinds =
+            kinds_of(effect) | if is_awaited { AWAITED } else { 0 } | if finds_nothing(effect) { 0 } else { CHANGES };
         let deadline = if effect.changes_deadline() { (last, effect.head.deadline) } else { Default::default() };
         Some(Written { last, overwritten, deadline, writers: Vector::of(entry.origin, entry.number), kinds })
     }
@@ -77,13 +86,18 @@ impl Written {
         self.kinds & LACKS_ELEMENTS != 0
     }
 
+    /// If two sides have only this much of their writes, the value of the one with the higher rank stays.
+    pub fn rank(&self) -> (bool, Stamp) {
+        (self.kinds & CHANGES != 0, self.last)
+    }
+
     pub fn is_awaited(&self) -> bool {
         self.kinds & AWAITED != 0
     }
 
     /// Returns true if the key gets the same value whether this update comes before or after these writes.
     pub fn commutes_with(&self, update: &Effect) -> bool {
-        let kinds = (self.kinds | kinds_of(update)) & !(LACKS_ELEMENTS | AWAITED);
+        let kinds = (self.kinds | kinds_of(update)) & !(LACKS_ELEMENTS | AWAITED | CHANGES);
         kinds.is_power_of_two() && kinds != ORDERED
     }
 }

@@ -29,6 +29,8 @@ const COMMANDS_MAX: usize = 4096;
 const BYTES_MAX: usize = 4 << 20;
 /// A subscriber gets no message that was published longer ago.
 const MESSAGE_AGE_MAX: Duration = Duration::from_secs(10);
+/// A client sets the deadline of a new key within this time.
+const SECOND_COMMAND_MILLIS: u64 = 500;
 /// A deadline that stands for one that a later effect replaces.
 pub const FAR: i64 = 9_000_000_000_000;
 
@@ -147,6 +149,8 @@ impl Replica {
                     if self.is_first_write_in_scan(&key) && !is_complete && cx.holds(&key) {
                         // The effect may have met a value that the rebuild has not replaced yet.
                         self.dirty.mark_for_rebuild(&key, cx.now);
+                    } else if dropped == Dropped::Unknown && self.has_forgotten_keys() {
+                        self.mark_as_unmerged(&key, entry, cx);
                     } else if dropped == Dropped::Unknown {
                         flight.steps.push(Step::Raise(key, Trouble::Lacks));
                     }
@@ -390,6 +394,13 @@ impl Replica {
                 flight.steps.push(Step::Raise(key, Trouble::Differs));
                 continue;
             }
+            // The client that has created the key may be about to set its deadline, and must not find it expired.
+            let ends_soon = deadline
+                .is_some_and(|end| (1..SECOND_COMMAND_MILLIS).contains(&end.saturating_sub(cx.wall_micros / 1000)));
+            if ends_soon && is_created_without_deadline(missing) {
+                flight.steps.extend(logged.map(|_| Step::Raise(key, Trouble::Differs)));
+                continue;
+            }
             let mut history = History::default();
             contained[&key].iter().for_each(|(entry, effect)| history.add(entry, effect));
             let mut sequence = Vec::new();
@@ -457,4 +468,10 @@ fn is_extended<'a>(next: impl Iterator<Item = &'a (Effect, Option<Ending>)>) -> 
         .filter(|effect| effect.head.kind != Kind::FieldProbe)
         .find(ends)
         .is_some_and(|effect| effect.head.kind == Kind::Deadline)
+}
+
+/// Returns true if one of these effects has created the key, and no later one has changed its deadline.
+fn is_created_without_deadline(effects: &Applied) -> bool {
+    let mut last = effects.iter().rev().map(|(_, effect)| effect).take_while(|effect| !effect.changes_deadline());
+    last.any(|effect| effect.head.probe == ABSENT && effect.may_create())
 }

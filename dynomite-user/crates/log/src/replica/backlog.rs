@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use dynomite_base::Moment;
-
 use super::Replica;
 use crate::context::Context;
 use crate::message::Message;
@@ -33,14 +31,8 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Call this once for each question of that replica.
-    pub fn next_portion(&mut self, asker: NodeId, now: Moment) -> usize {
-        self.portions.entry(asker).or_default().next(now)
-    }
-
-    /// The replica has got its last part.
-    pub fn end_transfer(&mut self, asker: NodeId) {
-        self.portions.entry(asker).or_default().end_transfer();
+    pub fn portion(&mut self, asker: NodeId) -> &mut Portion {
+        self.portions.entry(asker).or_default()
     }
 }
 
@@ -102,6 +94,7 @@ impl Replica {
             (walk.file, walk.reader) = (walk.file + 1, Reader::default());
         } else if !entries.is_empty() {
             walk.is_waiting = false;
+            self.backlog.portion(piece.asker).on_sent(entries.iter().map(|entry| entry.bytes()).sum(), cx.now);
             cx.send(piece.asker, Message::Entries { entries, more: Some(true) });
         }
     }

@@ -129,9 +129,10 @@ impl Replica {
         if self.reduced.extent().is_none_or(|extent| !logged.includes(&extent.keys_from)) {
             return;
         }
-        let (keys, next) = self.reduced.page(bucket, logged, self.backlog.next_portion(to, cx.now));
-        if next.is_none() {
-            self.backlog.end_transfer(to);
+        let bytes = self.backlog.portion(to).on_question(cx.now);
+        let (keys, next) = self.reduced.page(bucket, logged, bytes);
+        if next.is_some() {
+            self.backlog.portion(to).on_sent(bytes, cx.now);
         }
         let is_wanted = |key: &[u8]| self.dirty.trouble(key) > Some(Trouble::Differs) || !self.phase.is_whole();
         let keys = keys.into_iter().map(|(key, written)| (is_wanted(&key), key, written)).collect();
@@ -176,7 +177,7 @@ impl Replica {
             return None;
         }
         let own = self.reduced.get(key).filter(|_| self.dirty.stale().get(key) <= Some(Staleness::Prevails));
-        let Some(own) = own.filter(|own| own.last >= theirs.last && (is_wanted || !applied.includes(&own.writers)))
+        let Some(own) = own.filter(|own| own.rank() >= theirs.rank() && (is_wanted || !applied.includes(&own.writers)))
         else {
             return Some(Staleness::Behind);
         };

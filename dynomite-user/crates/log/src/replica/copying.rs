@@ -48,6 +48,7 @@ pub struct Copying {
     expected: usize,
     received: (usize, usize),
     portion: Portion,
+    asked_at: Moment,
     /// Each answer waits until the datastore has the entries that its images contain.
     answers: VecDeque<(Vec<Image>, Vector, Moment)>,
     /// The time that is added to `ANSWER_TIMEOUT`, because answers have come too late.
@@ -91,7 +92,7 @@ impl Copying {
             self.asked = Some((id, from, now));
         } else {
             (self.asked, self.overtaken) = (None, None);
-            self.portion.end(now);
+            self.portion.adapt(self.received.1, now.since(self.asked_at));
             self.adapt(self.received, self.portion.bytes());
         }
     }
@@ -205,7 +206,7 @@ impl Replica {
                 let id = cx.random.u64(..);
                 copying.overtaken = copying.asked.replace((id, source, cx.now)).map(|(id, ..)| id);
                 (copying.expected, copying.received) = (keys.len(), (0, 0));
-                copying.portion.begin(cx.now);
+                copying.asked_at = cx.now;
                 copying.asks_at = cx.now + Duration::from_secs(1) * keys.len() as u32 / rate;
                 return cx.send(source, Message::Want { id, keys, after: self.applied.clone() });
             }
@@ -228,8 +229,12 @@ impl Replica {
         }
         let has_skipped = taken.includes(self.dirty.stale().needed());
         images.retain(|image| has_skipped || self.dirty.stale().get(&image.key).is_none());
-        images.retain(|image| {
+        let has_dropped = taken.includes(self.store.floor());
+        images.retain_mut(|image| {
             let own = self.dirty.trouble(&image.key);
+            if [image.trouble, own] == [Some(Trouble::Lacks); 2] && has_dropped && self.gives_way_to(image) {
+                image.trouble = None;
+            }
             // A value that has got an extension in time is better than one that has expired before it. So is any value that ends
             // by itself, if this replica has none.
             let is_in_time = image.extended_to == 0 && self.dirty.extended_to(&image.key) != 0;
@@ -260,7 +265,7 @@ impl Replica {
             return;
         }
         let (mut copies, mut has_survivors) = (Vec::new(), false);
-        for Image { key, dump, deadline, trouble, extended_to } in images {
+        for Image { key, dump, deadline, trouble, extended_to, ends_with } in images {
             match self.dirty.get(&key).filter(|dirty| dirty.is_wanted()) {
                 // The node has got another shard since it asked.
                 Some(_) if !cx.holds(&key) => self.dirty.clear(&key, &mut cx.out.records),
@@ -270,7 +275,7 @@ impl Replica {
                 }
                 Some(dirty) if self.identity.may_have_newer(&key) && !dirty.is_examined() => {
                     push_image(&key, &mut flight.batch, cx);
-                    flight.steps.push(Step::Compared(Image { key, dump, deadline, trouble, extended_to }));
+                    flight.steps.push(Step::Compared(Image { key, dump, deadline, trouble, extended_to, ends_with }));
                     has_survivors = true;
                 }
                 // This datastore may be the only one that got the extension in time.
@@ -327,7 +332,8 @@ impl Replica {
         let keys = self.dirty.without_better_value(self.streams.is_catching_up(), cx);
         self.report_expired(&keys, cx);
         for key in keys {
-            if self.dirty.stale().get(&key) > Some(Staleness::Prevails) {
+            let has_prevailed = self.dirty.get(&key).is_some_and(DirtyKey::has_prevailed);
+            if self.dirty.stale().get(&key) > Some(Staleness::Prevails) && !has_prevailed {
                 self.losses.on_overruled(&key);
             }
             if self.dirty.trouble(&key) == Some(Trouble::Tainted) {

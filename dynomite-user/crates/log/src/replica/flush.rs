@@ -158,7 +158,7 @@ impl Replica {
             return false;
         }
         if self.doubts_flush(entry) {
-            self.doubt_database(database, flight, cx);
+            self.doubt_database(entry, database, flight, cx);
             return false;
         }
         if self.dropped_unseen_by(entry) == Dropped::Reduced {
@@ -189,9 +189,13 @@ impl Replica {
             && self.dropped_unseen_by(flush) == Dropped::Reduced
     }
 
-    /// The keys stay, and their images undo the flush at the replicas that have executed it. No request waits for those images.
-    fn doubt_database(&mut self, database: Database, flight: &mut Flight, cx: &mut Context) {
+    /// The keys stay until they are copied from a replica that has executed the flush. A log that reduces no entries has no such
+    /// replica, so its images undo the flush. No request waits for either.
+    fn doubt_database(&mut self, flush: &Entry, database: Database, flight: &mut Flight, cx: &mut Context) {
         let keys = flight.keys_to_flush(database, cx);
+        if self.has_forgotten_keys() {
+            return keys.iter().for_each(|key| self.mark_as_ahead(key, flush, cx));
+        }
         if !keys.is_empty() {
             tracing::warn!("a flush is older than writes that the log has dropped, so {} keys stay", keys.len());
             cx.counts.conflicts += keys.len() as u64;

@@ -95,6 +95,7 @@ impl Replica {
             taken.meet(self.store.logged());
             open = None;
         }
+        let message = message.with_stamps(cx.version);
         match open {
             None => cx.send(to, message),
             decision => {

@@ -20,9 +20,7 @@ pub struct Found {
     keys_overruled: u64,
     /// The first ones of them, for the operator.
     named: Vec<String>,
-    /// The effects that may have replaced a later write, whose key the log has forgotten.
-    pub effects_unmerged: u64,
-    /// The sum of both since the last acceptance.
+    /// Their sum since the last acceptance.
     reported: u64,
 }
 
@@ -39,24 +37,17 @@ impl Found {
 
 impl Replica {
     pub(super) fn report_found(&mut self, cx: &mut Context) {
-        let Found { keys_overruled, named, effects_unmerged, reported } = std::mem::take(&mut self.losses);
+        let Found { keys_overruled, named, reported } = std::mem::take(&mut self.losses);
         self.losses.reported = reported.min(self.loss(cx).entries);
-        if keys_overruled + effects_unmerged == 0 || !Rule::Overruled.holds() {
+        if keys_overruled == 0 || !Rule::Overruled.holds() {
             return;
         }
-        if keys_overruled > 0 {
-            tracing::error!(
-                "{keys_overruled} keys have lost the writes of one side of a long outage, among them {}",
-                named.join(", ")
-            );
-        }
-        if effects_unmerged > 0 {
-            tracing::error!(
-                "{effects_unmerged} writes of a long outage may have replaced later ones, whose keys the log has forgotten"
-            );
-        }
+        tracing::error!(
+            "{keys_overruled} keys may have lost the writes of one side of a long outage, among them {}",
+            named.join(", ")
+        );
         // Each replica of a side finds the same losses, and hears of those of the others.
-        self.losses.reported += keys_overruled + effects_unmerged;
+        self.losses.reported += keys_overruled;
         let further = self.losses.reported.saturating_sub(self.loss(cx).entries);
         self.loss.add(further, true, cx.wall_micros, cx.accepted_micros);
     }

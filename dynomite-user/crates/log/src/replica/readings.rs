@@ -131,8 +131,8 @@ impl Replica {
                     let is_right = value.is_some_and(|(dump, _)| dump.is_some() || !may_be_expired);
                     let trouble = if is_right { trouble } else { Some(Trouble::Tainted) };
                     let (dump, deadline) = value.filter(|_| trouble != Some(Trouble::Tainted)).unwrap_or_default();
-                    let extended_to = self.dirty.extended_to(&key);
-                    Image { key, dump: dump.map(Bytes::copy_from_slice), deadline, trouble, extended_to }
+                    let (extended_to, ends_with) = (self.dirty.extended_to(&key), self.dirty.stale().ends_with(&key));
+                    Image { key, dump: dump.map(Bytes::copy_from_slice), deadline, trouble, extended_to, ends_with }
                 };
                 let images: Vec<Image> = keys.into_iter().map(image).collect();
                 if self.audit.doubts_absence() {

@@ -20,7 +20,7 @@ use crate::context::Context;
 use crate::effect::Effect;
 use crate::entry::Entry;
 use crate::history::Offer;
-use crate::message::{Content, Trouble};
+use crate::message::{Content, Image, Trouble};
 use crate::position::Vector;
 use crate::record::Record;
 use crate::reduced::{Dropped, Verdict};
@@ -217,13 +217,43 @@ impl Replica {
     /// The key has a later write than this entry, and the two cannot be merged here. Unless another replica has merged them, the
     /// later stamp wins.
     pub(super) fn mark_as_ahead(&mut self, key: &[u8], entry: &Entry, cx: &mut Context) {
+        self.mark_with_stamp(key, entry, 0, cx);
+    }
+
+    /// Returns true if the writes of a key are repaired as a stale key, when they meet writes that the log has forgotten.
+    pub(super) fn has_forgotten_keys(&self) -> bool {
+        self.reduced.is_active() && self.phase.is_whole()
+    }
+
+    /// The datastore gets this entry's write on top of forgotten ones. A replica that has kept its keys has the right value.
+    pub(super) fn mark_as_unmerged(&mut self, key: &[u8], entry: &Entry, cx: &mut Context) {
+        self.mark_with_stamp(key, entry, entry.micros, cx);
+    }
+
+    fn mark_with_stamp(&mut self, key: &[u8], entry: &Entry, ends_with: u64, cx: &mut Context) {
         let entries = Vector::of(entry.origin, entry.number);
         if !self.phase.is_whole() {
             self.mark_dirty(key, Trouble::Tainted, cx);
         } else if cx.holds(key) {
             self.dirty.mark_as_stale(key, Staleness::Ahead, &entries, cx.now);
-            cx.record(&Record::Stale(Saved::Ahead(Bytes::copy_from_slice(key), entries)));
+            self.dirty.on_unmerged(key, ends_with);
+            cx.record(&Record::Stale(Saved::Ahead(Bytes::copy_from_slice(key), entries, ends_with)));
         }
+    }
+
+    /// Neither replica could merge the other one's writes of a key, so the value that ends with the later write wins. The replica
+    /// that gives way reports the loss.
+    pub(super) fn gives_way_to(&mut self, theirs: &Image) -> bool {
+        let own = self.dirty.stale().ends_with(&theirs.key);
+        if self.dirty.stale().get(&theirs.key) != Some(Staleness::Ahead) {
+            return false;
+        }
+        if theirs.ends_with < own {
+            self.dirty.set_prevailed(&theirs.key);
+        } else if theirs.ends_with > own && own > 0 {
+            self.losses.on_overruled(&theirs.key);
+        }
+        theirs.ends_with > own
     }
 
     /// Returns the part of an effect that counts beside the dropped writes.
@@ -236,9 +266,12 @@ impl Replica {
         cx: &mut Context,
     ) -> Verdict {
         if dropped != Dropped::Reduced {
-            let is_forgotten = dropped == Dropped::Unknown && self.reduced.is_active() && self.phase.is_whole();
-            self.losses.effects_unmerged += u64::from(is_forgotten && self.streams.is_new(entry));
-            return Verdict { effect: Some(effect), dropped, ..Verdict::default() };
+            // The flushes outlast the keys.
+            let is_flushed = dropped == Dropped::Unknown
+                && effect.has_key()
+                && !effect.is_image()
+                && self.reduced.is_flushed(&effect.key, entry.stamp());
+            return Verdict { effect: Some(effect).filter(|_| !is_flushed), dropped, ..Verdict::default() };
         }
         let key = effect.key.clone();
         let is_overruled = self.dirty.stale().get(&key) >= Some(Staleness::Ahead)

@@ -193,7 +193,7 @@ impl Replica {
     }
 
     pub(super) fn on_fetch(&mut self, from: NodeId, logged: &Vector, cx: &mut Context) {
-        let bytes_max = self.backlog.next_portion(from, cx.now);
+        let bytes_max = self.backlog.portion(from).on_question(cx.now);
         if self.fetch_from_files(from, logged, bytes_max) {
             return;
         }
@@ -204,8 +204,8 @@ impl Replica {
             entries.push(entry.clone());
         }
         let has_more = missing.peek().is_some();
-        if !has_more {
-            self.backlog.end_transfer(from);
+        if has_more {
+            self.backlog.portion(from).on_sent(bytes, cx.now);
         }
         cx.send(from, Message::Entries { entries, more: Some(has_more) });
     }
