@@ -154,6 +154,10 @@ impl Effect {
     /// Returns the command in a form that this node's datastore reads.
     #[inline]
     pub fn command_for_datastore(&self) -> Cow<'_, [u8]> {
+        // The origin may have got UNLINK, which frees a large value in the background.
+        if let Some(key) = self.command.strip_prefix(b"*2\r\n$3\r\nDEL\r\n") {
+            return [b"*2\r\n$6\r\nUNLINK\r\n", key].concat().into();
+        }
         if !self.command.starts_with(b"*5\r\n$7\r\nRESTORE\r\n") {
             return self.command[..].into();
         }
