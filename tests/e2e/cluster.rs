@@ -32,6 +32,7 @@ mod log_refusals;
 mod log_removals;
 mod log_rings;
 mod log_scans;
+mod log_scripts;
 mod log_sick_datastores;
 mod log_stream_ids;
 mod log_troubles;

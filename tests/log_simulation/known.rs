@@ -3,7 +3,6 @@
 //! The list cannot go out of date unnoticed: a seed fails on a finding that no row explains, and a run fails if the example of a row
 //! no longer shows its fault. `--known` plays the examples. Delete a row together with its fault.
 
-use crate::cost::Cause;
 use crate::faults::Fault;
 use crate::features::Feature;
 use crate::model::Request;
@@ -16,8 +15,7 @@ pub struct Known {
     kinds: &'static [Kind],
     applies: fn(&Evidence<'_>) -> bool,
     /// The features and the faults of the seeds that show it soonest, and the seed at which the search begins.
-    /// `None`: a test in `cost::cases` fails when the fault is gone.
-    pub example: Option<(&'static [Feature], &'static [Fault], u64)>,
+    pub example: (&'static [Feature], &'static [Fault], u64),
 }
 
 /// The circumstances of a finding.
@@ -26,25 +24,13 @@ pub struct Evidence<'a> {
     pub key: Option<&'a KeyCase<'a>>,
 }
 
-pub const KNOWN: &[Known] = &[
-    Known {
-        name: "flushed datastore serves until it is noticed",
-        description: "A flush is noticed after a second at `dc_one`, and at every level only once the log has version 8.",
-        kinds: &[Kind::Value, Kind::Differing],
-        applies: |evidence| evidence.key_precedes(Fault::FlushKeys) && !evidence.is_at_rest_in_noticed_flushes(),
-        example: Some((&[Feature::Flushes], &[Fault::FlushKeys], 0)),
-    },
-    cost(
-        "scripts are sent as text",
-        "A datastore gets a script's text with each call.",
-        &[Kind::Cost(Cause::ScriptTexts)],
-    ),
-];
-
-/// The check of the cost has its own conditions: it names a cause only if that cause's allowance covers the excess.
-const fn cost(name: &'static str, description: &'static str, kinds: &'static [Kind]) -> Known {
-    Known { name, description, kinds, applies: |_| true, example: None }
-}
+pub const KNOWN: &[Known] = &[Known {
+    name: "flushed datastore serves until it is noticed",
+    description: "A flush is noticed after a second at `dc_one`, and at every level only once the log has version 8.",
+    kinds: &[Kind::Value, Kind::Differing],
+    applies: |evidence| evidence.key_precedes(Fault::FlushKeys) && !evidence.is_at_rest_in_noticed_flushes(),
+    example: (&[Feature::Flushes], &[Fault::FlushKeys], 0),
+}];
 
 pub fn find(kind: Kind, evidence: &Evidence<'_>) -> Option<&'static Known> {
     KNOWN.iter().find(|known| known.kinds.contains(&kind) && (known.applies)(evidence))

@@ -65,6 +65,8 @@ mod saves;
 mod scale;
 mod schedule;
 #[cfg(test)]
+mod scripts;
+#[cfg(test)]
 mod shards;
 #[cfg(test)]
 mod shortfalls;
@@ -289,7 +291,7 @@ fn play_seeds(args: &Args) -> (u64, u64) {
 }
 
 fn still_fails(row: &Known) -> bool {
-    let Some((features, faults, first)) = row.example else { return true };
+    let (features, faults, first) = row.example;
     let focus = Focus { faults, features: Some(Features::of(features)) };
     let found = (first..first + EXAMPLE_SEEDS).find(|seed| play(WIDE | seed, focus, None).shows(row));
     match found {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::cost::{self, Cause};
+use crate::cost;
 use crate::datastore::texts;
 use crate::faults::Fault;
 use crate::host::Restored;
@@ -27,7 +27,7 @@ pub enum Kind {
     Progress,
     /// The cluster has not recovered, so the seed has no final values.
     Stuck,
-    Cost(Cause),
+    Cost,
     Other,
 }
 
@@ -79,7 +79,7 @@ impl Kind {
             Kind::Value => "the model rejects",
             Kind::Differing => "the racks differ in",
             Kind::Progress => "no fault explains",
-            Kind::Stuck | Kind::Cost(_) | Kind::Other => "",
+            Kind::Stuck | Kind::Cost | Kind::Other => "",
         }
     }
 }
@@ -154,7 +154,7 @@ pub fn judge(run: &mut Run) -> Verdict {
         }
     }
     if let Err(violation) = cost::check(&run.world) {
-        verdict.add(Kind::Cost(violation.cause), violation.to_string(), &Evidence { run, key: None });
+        verdict.add(Kind::Cost, violation.to_string(), &Evidence { run, key: None });
     }
     // These keys may differ byte for byte. They have been judged, and must not hide the other ones.
     for node in &mut run.world.nodes {

@@ -1,8 +1,8 @@
-//! The check accepts ordinary requests, and names each known fault. When a fault is fixed, its case must expect `None`.
+//! The check accepts ordinary requests, and notices a cost that nothing explains.
 
 use dynomite_tests::resp::{request, words};
 
-use super::{Cause, check};
+use super::check;
 use crate::histories::status;
 use crate::shards::ask;
 use crate::world::World;
@@ -19,14 +19,15 @@ fn start(racks: &[usize]) -> World {
     world
 }
 
-fn cause(world: &mut World) -> Option<Cause> {
+/// Returns the measure that is out of proportion.
+fn cause(world: &mut World) -> Option<&'static str> {
     world.run(2000);
     assert!(world.replies.iter().all(|(_, reply)| !reply.starts_with(b"-")));
-    check(world).inspect_err(|violation| println!("{violation}")).err().map(|violation| violation.cause)
+    check(world).inspect_err(|violation| println!("{violation}")).err().map(|violation| violation.measure)
 }
 
 /// Writes one value at `dc_quorum`.
-fn cause_of_set(bytes: usize, bandwidth: Option<u64>) -> Option<Cause> {
+fn cause_of_set(bytes: usize, bandwidth: Option<u64>) -> Option<&'static str> {
     let mut world = start(&[3]);
     world.nodes.iter_mut().for_each(|node| node.bandwidth = bandwidth);
     let leader = world.leader().unwrap();
@@ -57,7 +58,7 @@ fn large_decisions_that_outlast_their_requests_are_sent_once() {
 }
 
 /// Fills a sorted set, and then sends a request through the first and the last node, every 50 ms.
-fn cause_of_writes(racks: &[usize], members: usize, line: impl Fn(usize) -> String) -> Option<Cause> {
+fn cause_of_writes(racks: &[usize], members: usize, line: impl Fn(usize) -> String) -> Option<&'static str> {
     let mut world = start(racks);
     let pairs: String = (0..members).map(|member| format!(" 1 m{member}")).collect();
     ask(&mut world, 0, 0, &format!("ZADD {{k}}0{pairs}"));
@@ -105,12 +106,13 @@ fn a_rename_copies_no_large_key() {
 }
 
 #[test]
-fn each_eval_sends_the_recorder_again() {
+fn the_recorder_is_sent_once_for_a_repeated_script_and_for_many_different_ones() {
     let script = "redis.call('INCR',KEYS[1])";
     let digest = String::from_utf8(dynomite_protocol::resp::repair::sha(script.as_bytes()).to_vec()).unwrap();
     let by_digest = |number| if number < 2 { format!("EVAL {script} 1 n") } else { format!("EVALSHA {digest} 1 n") };
     assert_eq!(cause_of_writes(&[3], 1, by_digest), None);
-    assert_eq!(cause_of_writes(&[3], 1, |_| format!("EVAL {script} 1 n")), Some(Cause::ScriptTexts));
+    assert_eq!(cause_of_writes(&[3], 1, |_| format!("EVAL {script} 1 n")), None);
+    assert_eq!(cause_of_writes(&[3], 1, |number| format!("EVAL {script}--{number} 1 n")), None);
 }
 
 fn filled(racks: &[usize]) -> World {
@@ -146,5 +148,5 @@ fn copies_without_a_fault_are_unexplained() {
     assert_eq!(cause(&mut world), None);
     // Unlike `World::rebuild`, this bypasses the meter.
     assert!(world.nodes[1].writer.as_mut().unwrap().rebuild());
-    assert_eq!(cause(&mut world), Some(Cause::Unexplained));
+    assert!(cause(&mut world).is_some());
 }

@@ -6,7 +6,6 @@ use dynomite_protocol::resp::transaction;
 use dynomite_protocol::{Kind, Request};
 
 use super::needs::{Amount, Shape, Size};
-use super::{Cause, KNOWN};
 use crate::world::{Node, World};
 
 /// All times are milliseconds. The meter looks at the nodes so often.
@@ -32,9 +31,11 @@ const DUMPED_BYTES_MAX: u64 = 16 << 10;
 const CHOICE: Amount = Amount([0, 8, 800, 0]);
 const DERIVED: &str =
     "rename renamenx copy bitop sdiffstore sinterstore sunionstore zdiffstore zinterstore zunionstore zrangestore";
-/// The writer sends a script of its own for these, which belongs to `Cause::ScriptTexts`.
-const SCRIPTED: &str = "xadd ltrim zremrangebyrank zremrangebyscore zremrangebylex";
-const OWN_SCRIPT_BYTES: u64 = 4000;
+/// The replica that executes one of these needs a script of the writer to find the removed elements.
+const REMOVALS: &str = "ltrim zremrangebyrank zremrangebyscore zremrangebylex";
+const REMOVAL_SCRIPT_BYTES: u64 = 1500;
+/// Each replica may need a script to give an entry of a stream its id or its place.
+const STREAM_SCRIPT_BYTES: u64 = 2500;
 const RECORDER_BYTES: u64 = 20_000;
 
 fn is_among(name: &str, names: &str) -> bool {
@@ -67,9 +68,10 @@ struct Recent {
 pub struct Meter {
     shape: Shape,
     needed: Amount,
-    allowances: [Amount; KNOWN.len()],
     keys: BTreeMap<Vec<u8>, Key>,
-    scripts: BTreeSet<Vec<u8>>,
+    /// The uses of each text or digest, and the number of scripts with the recorder that these need.
+    scripts: BTreeMap<Vec<u8>, u64>,
+    recorders: u64,
     /// The clients whose last requests had a write. The log may need such a reply, such as a popped element.
     writers: BTreeSet<usize>,
     recent: VecDeque<Recent>,
@@ -88,16 +90,8 @@ impl Meter {
         self.needed + self.all_rebuilds()
     }
 
-    pub(super) fn allowance(&self, cause: Cause) -> Amount {
-        self.allowances[cause as usize]
-    }
-
     fn all_rebuilds(&self) -> Amount {
         self.keys.values().map(|key| self.shape.copy(key.size)).sum::<Amount>() * self.rebuilds
-    }
-
-    fn allow(&mut self, cause: Cause, amount: Amount) {
-        self.allowances[cause as usize] += amount;
     }
 
     /// A process or a connection has ended, or a fault goes on.
@@ -107,7 +101,7 @@ impl Meter {
 
     pub fn on_connection_lost(&mut self) {
         self.on_fault();
-        self.needed += self.shape.connection() + Amount::work(0, RECORDER_BYTES) * self.scripts.len() as u64;
+        self.needed += self.shape.connection() + Amount::work(0, RECORDER_BYTES) * self.recorders;
     }
 
     /// A replica has lost keys or entries, and may need all keys.
@@ -126,10 +120,15 @@ impl Meter {
     }
 
     pub fn on_requests(&mut self, at: usize, client: usize, bytes: &[u8]) {
-        let mut has_write = false;
+        let (mut has_write, mut scripts, mut has_other_write) = (false, BTreeSet::new(), false);
         transaction::each(bytes, |request| {
             let is_write = request.command.kind == Kind::Write || request.command.runs_script();
             has_write |= is_write;
+            if request.command.runs_script() {
+                scripts.insert(request.argument(1).unwrap_or_default().to_vec());
+            } else {
+                has_other_write |= is_write;
+            }
             if is_write {
                 self.on_write(at, request);
             } else if request.key.is_some() {
@@ -137,6 +136,9 @@ impl Meter {
                 self.charge(self.shape.payload(request.frame.len() as u64, false), 0);
             }
         });
+        if has_other_write || scripts.len() > 1 {
+            self.needed += Amount::work(1, RECORDER_BYTES) * scripts.len() as u64;
+        }
         _ = if has_write { self.writers.insert(client) } else { self.writers.remove(&client) };
     }
 
@@ -162,12 +164,20 @@ impl Meter {
         self.needed += shape.command(keys, true) * commands;
         self.charge(shape.payload(bytes, true), bytes);
         if request.command.runs_script() {
-            let is_new = self.scripts.insert(request.argument(1).unwrap_or_default().to_vec());
-            self.needed += Amount::work(0, RECORDER_BYTES) * (shape.nodes * u64::from(is_new));
-            self.allow(Cause::ScriptTexts, Amount::work(0, RECORDER_BYTES + OWN_SCRIPT_BYTES * shape.racks));
-        } else if is_among(name, SCRIPTED) {
-            self.allow(Cause::ScriptTexts, Amount::work(0, OWN_SCRIPT_BYTES) * shape.racks);
+            let is_first = self.scripts.is_empty();
+            let uses = self.scripts.entry(request.argument(1).unwrap_or_default().to_vec()).or_default();
+            *uses += 1;
+            if is_first || *uses == 3 {
+                self.recorders += 1;
+                self.needed += Amount::work(1, RECORDER_BYTES) * (shape.racks * shape.shards);
+            }
         }
+        // The arguments of a script may name its commands.
+        for word in request.arguments().take(if request.command.runs_script() { usize::MAX } else { 1 }) {
+            let name = String::from_utf8_lossy(&word[..word.len().min(20)]).to_ascii_lowercase();
+            self.needed += Amount::work(0, STREAM_SCRIPT_BYTES) * (shape.racks * u64::from(name == "xadd"));
+        }
+        self.needed += Amount::work(0, REMOVAL_SCRIPT_BYTES) * u64::from(is_among(name, REMOVALS));
         // The dump of a stream also has its counters, and the length of each entry.
         let words = u64::from(request.args - 1).saturating_sub(keys) + if name == "xadd" { 4 } else { 0 };
         let share = Size { keys: 1, words: words / keys.max(1), bytes: bytes / keys.max(1) };

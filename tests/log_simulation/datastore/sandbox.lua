@@ -39,6 +39,10 @@ end
 local names = 'assert error getmetatable ipairs next pairs rawequal rawget rawset select setmetatable tonumber tostring type '
 for name in string.gmatch(names .. 'unpack xpcall', '%a+') do globals[name] = _G[name] end
 globals._G = read_only(globals)
+function globals.loadstring(text, name)
+  local compiled, problem = loadstring(text, name)
+  return compiled and setfenv(compiled, globals._G), problem
+end
 setmetatable(globals, {__index = function(_, name)
   error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
 end})

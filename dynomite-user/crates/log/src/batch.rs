@@ -11,6 +11,9 @@ mod rereads;
 mod script;
 mod sets;
 mod stages;
+#[cfg(test)]
+mod tests;
+mod texts;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -28,6 +31,7 @@ use crate::settings::Names;
 use rereads::Rereads;
 use sets::Sets;
 use stages::{Staged, Stages};
+use texts::{Texts, is_eval};
 
 /// Passes each request to `act`, up to the first invalid one.
 pub fn each_request(frames: &[u8], act: impl FnMut(&Request<'_>)) {
@@ -76,6 +80,8 @@ pub struct Batch {
     refusals: BTreeMap<usize, Vec<u8>>,
     /// Only the first attempt joins SETs, so that a refusal concerns one command.
     sets: Sets,
+    /// The number of commands that have the text of a script.
+    evals: usize,
     is_scripted: bool,
     /// The command that writes the open marker of `stages`, if the batch may need one.
     opening: Option<Vec<u8>>,
@@ -166,11 +172,13 @@ impl Batch {
     #[inline]
     pub fn push(&mut self, command: &[u8]) {
         self.sets.record(self.count, self.commands.len(), command);
+        self.evals += usize::from(is_eval(command));
         self.commands.extend_from_slice(command);
         self.count += 1;
     }
 
     pub fn push_words(&mut self, words: &[&[u8]]) {
+        self.evals += usize::from(words[0] == b"EVAL");
         encode::command(words, &mut self.commands);
         self.count += 1;
     }
@@ -185,8 +193,7 @@ impl Batch {
             words.push((Arguments::of(xadd).count() - 2).to_string().into_bytes().into());
             words.extend(Arguments::of(xadd).skip(2).map(Cow::from));
         }
-        encode::command(&words, &mut self.commands);
-        self.count += 1;
+        self.push_words(&words.iter().map(|word| &word[..]).collect::<Vec<_>>());
         checks.len()
     }
 
@@ -274,7 +281,8 @@ impl Batch {
             return out.extend_from_slice(stages.commands());
         }
         (self.received, self.errors) = (0, Vec::new());
-        if !self.is_sent_as_pushed() {
+        let is_verbatim = self.is_sent_as_pushed() && self.evals < 2;
+        if !is_verbatim {
             self.sets = Sets::default();
         }
         if self.is_scripted {
@@ -282,9 +290,11 @@ impl Batch {
         }
         out.reserve(MULTI.len() + self.commands.len() + EXEC.len());
         out.extend_from_slice(MULTI);
-        match self.is_sent_as_pushed() {
-            true => self.sets.write(&self.commands, out),
-            false => self.sent().for_each(|(_, command)| out.extend_from_slice(command)),
+        if is_verbatim {
+            self.sets.write(&self.commands, out);
+        } else {
+            let mut texts = Texts::default();
+            self.sent().for_each(|(_, command)| texts.write(command, out));
         }
         out.extend_from_slice(EXEC);
     }
@@ -396,7 +406,7 @@ impl Batch {
         }
         let own =
             (self.effects_end..self.marker).filter(|at| !self.requests.iter().any(|request| request.contains(at)));
-        bare.extend(own.filter(|at| script::reads_functions(commands[*at])).map(|at| at..at + 1));
+        bare.extend(own.filter(|at| script::handles_code(commands[*at])).map(|at| at..at + 1));
         refused.into_iter().for_each(|at| self.refuse(at, error));
         (self.is_scripted, self.stages) = (true, Stages::of(self, &bare).map(Box::new));
     }
@@ -407,85 +417,5 @@ impl Batch {
         for at in request.cloned().unwrap_or(command..command + 1) {
             self.refusals.entry(at).or_insert_with(|| error.to_vec());
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns what is sent after the datastore has refused the first of two effects, and has queued the marker.
-    fn after_refusal(error: &str) -> Result<String, String> {
-        let (mut batch, mut out) = (Batch::default(), Vec::new());
-        ["first", "second"].iter().for_each(|key| batch.push_words(&[b"INCR", key.as_bytes()]));
-        batch.end_effects();
-        batch.begin_marker();
-        batch.push_words(&[b"SET", b"marker", b"1"]);
-        batch.send(&mut Vec::new());
-        match batch.receive(format!("+OK\r\n-{error}\r\n+QUEUED\r\n+QUEUED\r\n-EXECABORT\r\n").as_bytes()).1 {
-            Progress::Again => batch.send(&mut out),
-            Progress::Refused(error) => return Err(error),
-            _ => panic!("{error} has not ended the batch"),
-        }
-        Ok(String::from_utf8(out).unwrap())
-    }
-
-    fn line(frame: &[u8]) -> String {
-        Arguments::of(frame).map(String::from_utf8_lossy).collect::<Vec<_>>().join(" ")
-    }
-
-    #[test]
-    fn consecutive_sets_are_one_command_until_the_datastore_refuses_any() {
-        let lines = "SET a 1;INCR a;SET b 2;set c 3;SET b 4;SET d 5 GET;SET e 6;SET f 7;PING";
-        let mut batch = Batch::default();
-        for line in lines.split(';') {
-            let mut command = Vec::new();
-            encode::command(&line.split(' ').collect::<Vec<_>>(), &mut command);
-            batch.push(&command);
-        }
-        let send = |batch: &mut Batch| {
-            let mut out = Vec::new();
-            batch.send(&mut out);
-            Frames(&out).map(line).collect::<Vec<_>>().join(";")
-        };
-        let frames = |text: &str| text.replace(' ', "\r\n").replace("+Q", "+QUEUED").into_bytes();
-        assert_eq!(send(&mut batch), "MULTI;SET a 1;INCR a;MSET b 2 c 3 b 4;SET d 5 GET;MSET e 6 f 7;PING;EXEC");
-        let replies = frames("+OK +Q +Q +Q +Q +Q +Q *6 +OK :2 +OK $-1 -ERR +PONG ");
-        let expected = frames("+OK :2 +OK +OK +OK $-1 -ERR -ERR +PONG ");
-        assert!(matches!(batch.receive(&replies).1, Progress::Executed(replies) if replies == expected));
-        send(&mut batch);
-        assert!(matches!(batch.receive(&frames("+OK +Q +Q -NOPERM +Q +Q +Q -EXECABORT ")).1, Progress::Again));
-        assert_eq!(send(&mut batch), format!("MULTI;{lines};EXEC"));
-    }
-
-    #[test]
-    fn a_change_of_the_database_has_no_reply_and_is_never_left_out() {
-        let (mut batch, mut out) = (Batch::new(Databases { first: 2, count: 2 }), Vec::new());
-        batch.select(Database::new(1).unwrap());
-        ["first", "second"].iter().for_each(|key| batch.push_words(&[b"INCR", key.as_bytes()]));
-        batch.begin_marker();
-        batch.push_words(&[b"PING"]);
-        batch.send(&mut Vec::new());
-        let refused = batch.receive(b"+OK\r\n-NOPERM db\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n-EXECABORT\r\n").1;
-        assert!(matches!(refused, Progress::Refused(error) if error == "NOPERM db"));
-        batch.send(&mut Vec::new());
-        batch.receive(b"+OK\r\n+QUEUED\r\n-NOPERM key\r\n+QUEUED\r\n+QUEUED\r\n-EXECABORT\r\n");
-        batch.send(&mut out);
-        assert_eq!(Frames(&out).map(line).collect::<Vec<_>>(), ["MULTI", "SELECT 3", "INCR second", "PING", "EXEC"]);
-        let executed = batch.receive(b"+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n+OK\r\n:1\r\n+PONG\r\n").1;
-        assert!(matches!(executed, Progress::Executed(replies) if *replies == *b"-NOPERM key\r\n:1\r\n+PONG\r\n"));
-    }
-
-    #[test]
-    fn only_an_effect_with_an_unknown_command_is_left_out() {
-        for error in ["MISCONF Errors writing to the AOF file", "BUSY script", "LOADING", "READONLY", "NOPERM key"] {
-            assert_eq!(after_refusal(error), Err(error.to_owned()));
-        }
-        assert!(
-            after_refusal("OOM command not allowed").is_ok_and(|sent| sent.contains("EVAL") && sent.contains("first"))
-        );
-        assert!(
-            after_refusal("ERR unknown command").is_ok_and(|sent| !sent.contains("first") && sent.contains("second"))
-        );
     }
 }

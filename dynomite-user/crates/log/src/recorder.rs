@@ -6,16 +6,18 @@
 mod forms;
 pub mod owners;
 mod records;
+mod texts;
 
-use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+use std::collections::HashSet;
 
 use dynomite_protocol::resp::encode;
-use dynomite_protocol::resp::repair::{Sha, sha};
+use dynomite_protocol::resp::repair::Sha;
 
 use crate::effect::{Value, removals};
 use crate::settings::Settings;
 pub use records::write_effects;
+use texts::Texts;
+pub use texts::{Target, is_missing};
 
 /// A last argument of a script. The one before it has the keys that the script must not use, and the script gets neither.
 pub const FORBIDS: &str = "dyn_o_mite:forbidden keys";
@@ -27,21 +29,18 @@ pub const DUMPS: &str = "dyn_o_mite:dumps";
 const STOPPED: &str = "Dynomite: The script is stopped at a key that it has not declared, and that the leader lacks";
 const BEGIN: &[u8] = b"--[[dynomite]] ";
 const END: &[u8] = b" --[[end of dynomite]] ";
+const SCRIPT_BEGIN: &str = "return dyno_run(KEYS, ARGV, function(...)";
 const SCRIPT_END: &[u8] = b"\nend)";
-/// If clients use more than this, they must load their scripts again.
-const TEXTS_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Clone)]
 pub struct Recorder {
     script_prefix: Vec<u8>,
     library_prefix: Vec<u8>,
-    /// The text of each script, and the digest of its wrapped form.
-    texts: HashMap<Sha, (Arc<[u8]>, Sha)>,
-    bytes: usize,
+    /// The runner of `texts`, without a `#!` line.
+    runner: Vec<u8>,
+    texts: Texts,
     /// The scripts that the datastore has got on this connection.
     pub loaded: HashSet<Sha>,
-    /// The scripts that need no `syntax_check`.
-    pub checked: HashSet<Sha>,
 }
 
 impl Recorder {
@@ -65,66 +64,20 @@ impl Recorder {
                 .replace("@OPTIONS@", &forms::syntaxes());
             [text.as_bytes(), END].concat()
         };
+        let script = |tail: &str| prefix(&[include_str!("recorder/script.lua"), tail].concat());
+        let runner = script(include_str!("recorder/runner.lua"));
         Recorder {
-            script_prefix: prefix(include_str!("recorder/script.lua")),
+            script_prefix: script(SCRIPT_BEGIN),
             library_prefix: prefix(include_str!("recorder/library.lua")),
-            texts: HashMap::new(),
-            bytes: 0,
+            runner: [BEGIN, b"local dyno_forms, dyno_compile = nil, loadstring ", &runner].concat(),
+            texts: Texts::default(),
             loaded: HashSet::new(),
-            checked: HashSet::new(),
         }
-    }
-
-    pub fn wrap_script(&self, text: &[u8]) -> Vec<u8> {
-        wrap(text, &self.script_prefix, SCRIPT_END)
     }
 
     /// A library that has a prefix already gets the current one instead.
     pub fn wrap_library(&self, text: &[u8]) -> Vec<u8> {
         wrap(&unwrap(text), &self.library_prefix, b"")
-    }
-
-    /// Keeps a text for EVALSHA. Returns its digest.
-    pub fn remember(&mut self, text: &[u8]) -> Sha {
-        let digest = sha(text);
-        if !self.texts.contains_key(&digest) {
-            if self.bytes + text.len() > TEXTS_BYTES_MAX {
-                self.forget();
-            }
-            self.bytes += text.len();
-            self.texts.insert(digest, (text.into(), sha(&self.wrap_script(text))));
-        }
-        digest
-    }
-
-    pub fn forget(&mut self) {
-        (self.texts, self.loaded, self.checked, self.bytes) = Default::default();
-    }
-
-    /// Returns the text of a script and the digest of its wrapped form.
-    pub fn find(&self, digest: &Sha) -> Option<&(Arc<[u8]>, Sha)> {
-        self.texts.get(digest)
-    }
-
-    /// Appends the reply of a script. An error names the digest that the client knows. `check` is the reply to its
-    /// `syntax_check`, if it had one.
-    pub fn on_reply(&mut self, digest: Option<Sha>, check: &[u8], reply: &[u8], out: &mut Vec<u8>) {
-        let Some(digest) = &digest.filter(|digest| self.texts.contains_key(digest)) else {
-            return out.extend_from_slice(reply);
-        };
-        match reply.first() {
-            // The datastore may have lost the script, or may never have got it.
-            Some(b'-') => self.loaded.remove(digest),
-            _ => self.checked.insert(*digest),
-        };
-        let reply = if is_syntax_error(reply) && is_syntax_error(check) { check } else { reply };
-        let start = out.len();
-        out.extend_from_slice(reply);
-        if let (Some((_, wrapped)), [b'-', ..]) = (self.find(digest), reply)
-            && let Some(at) = find(reply, wrapped)
-        {
-            out[start + at..][..digest.len()].copy_from_slice(digest);
-        }
     }
 }
 
@@ -135,15 +88,6 @@ fn find(text: &[u8], part: &[u8]) -> Option<usize> {
 fn wrap(text: &[u8], prefix: &[u8], suffix: &[u8]) -> Vec<u8> {
     let table = format!("local dyno_forms = {{{}}} ", forms::named_in(text));
     surround(text, &[BEGIN, table.as_bytes(), prefix].concat(), suffix)
-}
-
-/// Returns a script that has the syntax errors of this one, and does nothing. Those of the wrapped script can name `SCRIPT_END`.
-pub fn syntax_check(text: &[u8]) -> Vec<u8> {
-    surround(text, b"do return end ", b"")
-}
-
-fn is_syntax_error(reply: &[u8]) -> bool {
-    reply.starts_with(b"-ERR Error compiling script")
 }
 
 fn surround(text: &[u8], prefix: &[u8], suffix: &[u8]) -> Vec<u8> {
@@ -212,7 +156,5 @@ mod tests {
         assert_eq!(wrapped.split(|byte| *byte == b'\n').count(), 3);
         assert_eq!(unwrap(&wrapped), library);
         assert_eq!(recorder.wrap_library(&wrapped), wrapped);
-        assert_eq!(recorder.wrap_script(b"#!lua"), b"#!lua");
-        assert!(recorder.wrap_script(b"return 1").ends_with(b"]] return 1\nend)"));
     }
 }

@@ -6,18 +6,19 @@ use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::{encode, facts};
 
 use super::each_request;
+use super::texts::lean;
 use crate::effect::forms::score_options;
 
-const INSERT: &str = concat!(
+const INSERT: &str = lean!(
     "#!lua flags=allow-oom\n",
     include_str!("attempt.lua"),
     include_str!("insert.lua"),
     "return attempt(insert, ARGV[2], 3, #ARGV)"
 );
-const REMOVED: &str = concat!(include_str!("../effect/removed.lua"), "return dyno_removed(unpack(ARGV, 2))");
-const RESULT: &str = concat!(include_str!("../effect/result.lua"), "return dyno_result(unpack(ARGV, 2))");
-const ENDED: &str = concat!(include_str!("ended.lua"), "return ended(unpack(ARGV, 2))");
-const APPLY: &str = concat!(
+const REMOVED: &str = lean!(include_str!("../effect/removed.lua"), "return dyno_removed(unpack(ARGV, 2))");
+const RESULT: &str = lean!(include_str!("../effect/result.lua"), "return dyno_result(unpack(ARGV, 2))");
+const ENDED: &str = lean!(include_str!("ended.lua"), "return ended(unpack(ARGV, 2))");
+const APPLY: &str = lean!(
     "#!lua flags=allow-oom\n",
     include_str!("attempt.lua"),
     include_str!("insert.lua"),
@@ -73,10 +74,13 @@ pub fn needs_connection(command: &[u8]) -> bool {
     is_switch(command) || has_flag(command, "noscript")
 }
 
-/// Returns true for the writer's own reads of the function libraries, which no script can run either.
-pub fn reads_functions(command: &[u8]) -> bool {
+/// Returns true for the writer's own reads of the function libraries and loads of scripts, which no script can run either.
+pub fn handles_code(command: &[u8]) -> bool {
     let mut words = Arguments::of(command);
-    words.next() == Some(b"FUNCTION") && matches!(words.next(), Some(b"DUMP" | b"LIST"))
+    matches!(
+        (words.next(), words.next()),
+        (Some(b"FUNCTION"), Some(b"DUMP" | b"LIST")) | (Some(b"SCRIPT"), Some(b"LOAD"))
+    )
 }
 
 fn is_switch(command: &[u8]) -> bool {

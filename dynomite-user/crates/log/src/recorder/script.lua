@@ -2,5 +2,3 @@
 setmetatable(dyno_redis, {__index = redis})
 local redis, server, loadstring, load = dyno_redis, dyno_redis, nil, nil
 local _G = setmetatable({redis = redis, server = redis, loadstring = false, load = false}, {__index = _G})
--- `SCRIPT_END` closes this function.
-return dyno_run(KEYS, ARGV, function(...)

@@ -264,7 +264,7 @@ impl Replica {
         let commands: usize = flight.jobs.iter().map(Running::commands).sum();
         let records = flight.scripts.and_then(|_| Frames(replies.0).nth(commands + 2)).map(Value::of);
         let answers =
-            self.complete_jobs(&flight, &mut replies, records.as_ref().map_or(&[], Value::list), &mut effects, cx);
+            self.complete_jobs(&mut flight, &mut replies, records.as_ref().map_or(&[], Value::list), &mut effects, cx);
 
         if let Some((marker, bytes)) = flight.marker.take() {
             self.markers.on_written(marker, bytes);

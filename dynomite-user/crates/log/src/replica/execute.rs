@@ -17,7 +17,7 @@ use super::eviction::Search;
 use super::flight::Flight;
 use super::flush::{flushed_by, logged_first};
 use super::observe::{Observed, plan_command};
-use super::scripts::{in_own_database, plan_script};
+use super::scripts::{Scripts, in_own_database};
 use crate::batch::Frames;
 use crate::call::{Call, Failure, Level, Replies};
 use crate::context::{Context, Event};
@@ -26,7 +26,7 @@ use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer, move_into, name_in
 use crate::entry::Term;
 use crate::message::Trouble;
 use crate::position::Vector;
-use crate::recorder;
+use crate::recorder::{self, Target};
 use crate::rules::Rule;
 use crate::view::View;
 
@@ -58,6 +58,8 @@ pub struct Running {
     requests: Vec<Planned>,
     commands: Range<usize>,
     pub is_awaited: bool,
+    /// See `Scripts::is_repeatable`.
+    is_repeatable: bool,
 }
 
 #[derive(Clone)]
@@ -74,10 +76,10 @@ pub(super) enum Planned {
     },
     /// The reply of one command is passed on.
     Passed,
-    /// `skipped`: the commands before the script.
+    /// SCRIPT LOAD of the script with this digest.
+    Load(Sha),
     Script {
-        digest: Option<Sha>,
-        skipped: usize,
+        target: Option<Box<Target>>,
         is_resp3: bool,
     },
     Watch(Vec<Bytes>),
@@ -212,6 +214,7 @@ impl Replica {
                 requests: vec![Planned::Known(b"*-1\r\n")],
                 commands: start..start,
                 is_awaited: true,
+                is_repeatable: false,
             };
         }
         flight.has_writes |= call.has_writes && flight.write_error.is_none();
@@ -224,6 +227,8 @@ impl Replica {
             in_own_database(&[b"RPUSH"], &[b""], &mut flight.batch, cx);
             requests.push(Planned::Ignored(3));
         }
+        let scripts =
+            if call.has_scripts { Scripts::plan(&call, &mut requests, flight, cx) } else { Scripts::default() };
         let (mut first, mut transaction, mut has_write) = (flight.batch.count(), None, false);
         transaction::each_or_name(&call.frames, |request| {
             // A datastore with MISCONF also refuses the PING of a barrier.
@@ -254,6 +259,9 @@ impl Replica {
                 Ok((request, _)) if request.command.has(Flags::WRITES_ALL_KEYS) => {
                     plan_flush(request, call.database(), flight, cx)
                 }
+                Ok((request, _)) if request.command.runs_script() => {
+                    self.plan_script(request, (&call, &scripts), flight, cx)
+                }
                 Ok((request, _)) => self.plan_request(request, &call, flight, cx),
             };
             requests.push(planned);
@@ -265,16 +273,13 @@ impl Replica {
                 first = flight.batch.count();
             }
         });
-        Running { job, requests, commands: start..flight.batch.count(), is_awaited: true }
+        let commands = start..flight.batch.count();
+        Running { job, requests, commands, is_awaited: true, is_repeatable: scripts.is_repeatable }
     }
 
     fn plan_request(&mut self, request: &Request<'_>, call: &Call, flight: &mut Flight, cx: &mut Context) -> Planned {
         let (command, form) = (request.command, Form::of(request));
         if form == Form::Nothing {
-            if command.runs_script() {
-                let hidden = self.recorder_arguments(request, call, flight, cx);
-                return plan_script(request, call, &hidden, flight, cx);
-            }
             if command.routing == Routing::Stateful(Stateful::Watch) {
                 request.keys().for_each(|key| flight.batch.push_words(&[b"PTTL", key]));
                 return Planned::Watch(request.keys().map(|key| name_in(&call.frames, call.database(), key)).collect());
@@ -318,16 +323,19 @@ impl Replica {
     }
 
     /// Appends the effects of the jobs, and returns their replies. `records` are those of their scripts.
+    /// A job whose script the datastore has lost leaves the flight, and is routed again.
     pub(super) fn complete_jobs(
         &mut self,
-        flight: &Flight,
+        flight: &mut Flight,
         replies: &mut Frames<'_>,
         records: &[Value<'_>],
         effects: &mut Vec<u8>,
         cx: &mut Context,
     ) -> Vec<Replies> {
         let (mut answers, mut recorded) = (Vec::with_capacity(flight.jobs.len()), 0);
+        let (mut failed_loads, mut returned) = (Vec::new(), Vec::new());
         for running in &flight.jobs {
+            let (recorded_before, mut lacks_script) = (recorded, false);
             let (mut out, mut guards, mut aborted) = (Vec::with_capacity(8 * running.requests.len()), Vec::new(), None);
             let (database, frames) = (running.job.call.database(), &running.job.call.frames[..]);
             for planned in &running.requests {
@@ -348,10 +356,23 @@ impl Replica {
                         move_into(database, effects, start);
                     }
                     Planned::Passed => out.extend_from_slice(replies.take_one()),
-                    Planned::Script { digest, skipped, is_resp3 } => {
-                        let first = replies.take_one();
-                        let reply = replies.take(*skipped).last().unwrap_or(first);
-                        cx.recorder.on_reply(*digest, first, reply, &mut out);
+                    Planned::Load(digest) => {
+                        if let error @ [b'-', ..] = replies.take_one() {
+                            cx.recorder.loaded.remove(digest);
+                            failed_loads.push((digest, error));
+                        }
+                    }
+                    Planned::Script { target, is_resp3 } => {
+                        let reply = replies.nth(usize::from(*is_resp3)).unwrap_or_default();
+                        let is_missing = recorder::is_missing(reply);
+                        lacks_script |= is_missing && target.is_some();
+                        match target {
+                            Some(target) => {
+                                let failed = failed_loads.iter().find(|(one, _)| is_missing && **one == target.digest);
+                                cx.recorder.on_reply(target, failed.map_or(reply, |(_, error)| error), &mut out);
+                            }
+                            None => out.extend_from_slice(reply),
+                        }
                         let length = replies.nth(usize::from(*is_resp3) + 1).and_then(integer);
                         replies.next();
                         let end = length.map_or(recorded, |length| (length as usize).saturating_sub(1));
@@ -406,8 +427,15 @@ impl Replica {
                     touch(&Bytes::copy_from_slice(&effects[start..]), cx);
                 }
             }
-            answers.push(Replies { frames: out.into(), guards });
+            // A script that has written may return any error itself.
+            if lacks_script && running.is_repeatable && running.is_awaited && recorded == recorded_before {
+                returned.push(running.task());
+            } else {
+                answers.push(Replies { frames: out.into(), guards });
+            }
         }
+        flight.jobs.retain(|running| !returned.contains(&running.task()));
+        cx.events.extend(returned.into_iter().map(Event::Returned));
         answers
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dynomite_base::Moment;
 use dynomite_protocol::Database;
+use dynomite_protocol::resp::repair::Sha;
 
 use super::audit::Inquiry;
 use super::execute::Running;
@@ -49,6 +50,8 @@ pub struct Flight {
     pub write_error: Option<Bytes>,
     /// The database of the batch's scripts, if it has any.
     pub scripts: Option<Database>,
+    /// The scripts that the batch loads.
+    pub loads: Vec<Sha>,
     pub has_copies: bool,
     /// A decision has become void meanwhile, so copied keys may be wrong again.
     pub is_overtaken: bool,

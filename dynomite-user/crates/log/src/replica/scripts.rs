@@ -1,8 +1,16 @@
 //! The commands that run a client's script with the recorder.
+//!
+//! The datastore gets a script once on a connection, and then only its digest. SCRIPT FLUSH may remove it at any time, and a
+//! transaction goes on behind NOSCRIPT. A client that has sent the text must not get that error:
+//!
+//! | the other writes of the call are | the call |
+//! |---|---|
+//! | uses of the same script of the datastore | has written nothing after that error, and is executed again |
+//! | any others | has SCRIPT LOAD before it in the same transaction |
 
-use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::repair::Sha;
-use dynomite_protocol::{Request, ScriptUse};
+use dynomite_protocol::resp::{encode, transaction};
+use dynomite_protocol::{Kind, Request, ScriptUse};
 
 use super::Replica;
 use super::execute::Planned;
@@ -10,19 +18,64 @@ use super::flight::Flight;
 use crate::batch::Batch;
 use crate::call::Call;
 use crate::context::Context;
-use crate::recorder::{self, owners};
+use crate::recorder::{self, Target, owners};
 use crate::version::Version;
 use crate::view::View;
 
+/// The scripts of one call.
+#[derive(Default)]
+pub(super) struct Scripts {
+    /// Each with the address of its request.
+    targets: Vec<(usize, Target)>,
+    /// The datastore may lack the call's only script, and the call is then executed again.
+    pub is_repeatable: bool,
+}
+
+impl Scripts {
+    /// Loads the scripts that a call needs. These commands belong to no request, so they stay if the datastore refuses one.
+    pub fn plan(call: &Call, requests: &mut Vec<Planned>, flight: &mut Flight, cx: &mut Context) -> Scripts {
+        let (mut targets, mut has_other_writes, mut has_text) = (Vec::new(), false, false);
+        transaction::each_or_name(&call.frames, |request| {
+            let Ok(request) = request else { return };
+            let (command, word) = (request.command, request.argument(1).unwrap_or_default());
+            let digest = match command.script {
+                ScriptUse::Text | ScriptUse::Digest if !request.has_valid_key_count() => None,
+                ScriptUse::Text => Some(cx.recorder.remember(word)),
+                ScriptUse::Digest => Sha::try_from(word.to_ascii_lowercase()).ok(),
+                _ => return has_other_writes |= command.kind == Kind::Write && !is_bracket(request),
+            };
+            has_text |= command.script == ScriptUse::Text;
+            let is_refused = command.kind == Kind::Write && flight.write_error.is_some();
+            let target = digest.filter(|_| !is_refused).and_then(|digest| cx.recorder.target(digest));
+            targets.extend(target.map(|target| (request.frame.as_ptr().addr(), target)));
+        });
+        let is_mixed = has_other_writes || targets.windows(2).any(|pair| pair[0].1.digest != pair[1].1.digest);
+        for (_, target) in &targets {
+            // A client that has just loaded a new text expects no NOSCRIPT either.
+            let must_be_certain = is_mixed && (has_text || target.is_runner);
+            if !flight.loads.contains(&target.digest) && (cx.recorder.loaded.insert(target.digest) || must_be_certain) {
+                flight.batch.push_words(&[b"SCRIPT", b"LOAD", &cx.recorder.code(target)]);
+                flight.loads.push(target.digest);
+                requests.push(Planned::Load(target.digest));
+            }
+        }
+        let is_repeatable = !is_mixed && targets.first().is_some_and(|(_, one)| !flight.loads.contains(&one.digest));
+        Scripts { targets, is_repeatable }
+    }
+
+    fn target(&self, request: &Request<'_>) -> Option<&Target> {
+        let at = self.targets.binary_search_by_key(&request.frame.as_ptr().addr(), |(address, _)| *address).ok()?;
+        Some(&self.targets[at].1)
+    }
+}
+
+fn is_bracket(request: &Request<'_>) -> bool {
+    matches!(request.command.name, "multi" | "exec")
+}
+
 impl Replica {
     /// Returns the last arguments of a script, which only the recorder sees.
-    pub(super) fn recorder_arguments(
-        &self,
-        request: &Request<'_>,
-        call: &Call,
-        flight: &Flight,
-        view: &View,
-    ) -> Vec<Vec<u8>> {
+    fn recorder_arguments(&self, request: &Request<'_>, call: &Call, flight: &Flight, view: &View) -> Vec<Vec<u8>> {
         let (mut words, datacenters, command) = (Vec::new(), view.ring.datacenters(), request.command);
         let has_recorder =
             || command.script != ScriptUse::Function || self.libraries.records(request.argument(1).unwrap_or_default());
@@ -41,60 +94,43 @@ impl Replica {
         }
         words
     }
-}
 
-pub(super) fn plan_script(
-    request: &Request<'_>,
-    call: &Call,
-    hidden: &[Vec<u8>],
-    flight: &mut Flight,
-    cx: &mut Context,
-) -> Planned {
-    let (mut words, is_resp3): (Vec<&[u8]>, _) = (request.arguments().collect(), call.is_resp3);
-    let has_keys = request.has_valid_key_count();
-    let digest = match request.command.script {
-        ScriptUse::Text => has_keys.then(|| cx.recorder.remember(words[1])),
-        ScriptUse::Digest => Sha::try_from(words[1].to_ascii_lowercase()).ok(),
-        _ => None,
-    };
-    let known = digest.and_then(|digest| cx.recorder.find(&digest)).cloned();
-    let (batch, mut skipped) = (&mut flight.batch, usize::from(is_resp3));
-    let wrapped = match (&known, digest) {
-        (Some((text, _)), Some(digest)) if request.command.script == ScriptUse::Text => {
-            if !cx.recorder.checked.contains(&digest) {
-                batch.push_words(&[words[0], &recorder::syntax_check(text), b"0"]);
-                skipped += 1;
-            }
-            cx.recorder.wrap_script(text)
+    pub(super) fn plan_script(
+        &self,
+        request: &Request<'_>,
+        (call, scripts): (&Call, &Scripts),
+        flight: &mut Flight,
+        cx: &Context,
+    ) -> Planned {
+        let (hidden, target) = (self.recorder_arguments(request, call, flight, cx), scripts.target(request));
+        let (mut words, for_runner): (Vec<&[u8]>, _) =
+            (request.arguments().collect(), target.and_then(Target::arguments));
+        // The datastore checks the arguments, and must not find an unknown script without the recorder.
+        let digest = target.map_or(&[b'0'; size_of::<Sha>()], |target| &target.digest);
+        match request.command.script {
+            ScriptUse::Text if request.command.kind == Kind::Read => (words[0], words[1]) = (b"EVALSHA_RO", digest),
+            ScriptUse::Text => (words[0], words[1]) = (b"EVALSHA", digest),
+            ScriptUse::Digest if words[1].len() == digest.len() => words[1] = digest,
+            _ => {}
         }
-        (Some((text, wrapped)), Some(digest)) => {
-            if cx.recorder.loaded.insert(digest) {
-                batch.push_words(&[b"SCRIPT", b"LOAD", &cx.recorder.wrap_script(text)]);
-                skipped += 1;
-            }
-            wrapped.to_vec()
+        // The hidden arguments must not stand in for missing keys.
+        if request.has_valid_key_count() {
+            words.extend(hidden.iter().map(Vec::as_slice));
+            words.extend(for_runner.iter().flat_map(|(forms, text)| [forms.as_bytes(), text]));
         }
-        // The datastore checks the arguments, and must not find the script without the recorder.
-        (None, Some(_)) => vec![b'0'; size_of::<Sha>()],
-        _ if request.command.script == ScriptUse::Text => cx.recorder.wrap_script(words[1]),
-        _ => words[1].to_vec(),
-    };
-    words[1] = &wrapped;
-    // The hidden arguments must not stand in for missing keys.
-    if has_keys {
-        words.extend(hidden.iter().map(Vec::as_slice));
+        let batch = &mut flight.batch;
+        if call.is_resp3 {
+            batch.push_words(&[b"HELLO", b"3"]);
+        }
+        batch.push_words(&words);
+        if call.is_resp3 {
+            batch.push_words(&[b"HELLO", b"2"]);
+        }
+        // The length of the list says where the records of this script end.
+        in_own_database(&[b"LLEN"], &[], batch, cx);
+        request.keys().for_each(|key| encode::bulk(&call.database().name(key), &mut flight.written));
+        Planned::Script { target: target.cloned().map(Box::new), is_resp3: call.is_resp3 }
     }
-    if is_resp3 {
-        batch.push_words(&[b"HELLO", b"3"]);
-    }
-    batch.push_words(&words);
-    if is_resp3 {
-        batch.push_words(&[b"HELLO", b"2"]);
-    }
-    // The length of the list says where the records of this script end.
-    in_own_database(&[b"LLEN"], &[], batch, cx);
-    request.keys().for_each(|key| encode::bulk(&call.database().name(key), &mut flight.written));
-    Planned::Script { digest, skipped, is_resp3 }
 }
 
 /// Adds three commands, of which the second one works on the list of records.

@@ -39,7 +39,7 @@ impl Router {
         let unsent = digests(&call)
             .into_iter()
             .filter(|digest| cx.recorder.find(digest).is_some() && self.scripts_sent.insert((to, *digest)));
-        call.scripts = unsent.filter_map(|digest| Some(cx.recorder.find(&digest)?.0.clone())).collect();
+        call.scripts = unsent.filter_map(|digest| cx.recorder.find(&digest).cloned()).collect();
         self.calls_sent += 1;
         let (id, is_home) = (cx.process + self.calls_sent, !matches!(route, Route::Final { .. }));
         task.state = State::Sent { to, process: cx.peers.process(to), id, is_home, decided };
