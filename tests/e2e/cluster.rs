@@ -34,6 +34,7 @@ mod log_rings;
 mod log_scans;
 mod log_scripts;
 mod log_sick_datastores;
+mod log_sizes;
 mod log_stream_ids;
 mod log_troubles;
 mod mixed_versions;

@@ -71,6 +71,8 @@ mod shards;
 #[cfg(test)]
 mod shortfalls;
 #[cfg(test)]
+mod sizes;
+#[cfg(test)]
 mod sources;
 #[cfg(test)]
 mod stalls;

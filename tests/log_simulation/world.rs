@@ -271,6 +271,10 @@ impl World {
         if node.to_datastore.is_empty() {
             return;
         }
+        if node.to_datastore.front().is_some_and(|batch| node.datastore.limits.are_exceeded(batch)) {
+            node.to_datastore.clear();
+            return self.close_connection(at);
+        }
         // Redis serves its connections in turn.
         let is_turn_of_worker =
             node.paused_until <= self.now && node.worker.as_ref().is_some_and(Worker::waits_for_datastore);

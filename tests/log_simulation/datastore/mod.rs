@@ -5,6 +5,7 @@
 //! | this one | transactions, databases, refusals, and the count of the work |
 //! | `keyspace`, `streams` | one database, with dumps and streams |
 //! | `scripts`, `lua` | EVAL and its interpreter |
+//! | `limits` | the sizes at which it closes the connection |
 //! | `inspect` | direct access for checks and faults |
 //! | `against_redis` | the comparison with a real Redis |
 
@@ -12,6 +13,7 @@
 mod against_redis;
 mod inspect;
 mod keyspace;
+mod limits;
 mod lua;
 mod scripts;
 mod streams;
@@ -30,6 +32,7 @@ use dynomite_protocol::{Request, Scanned};
 
 pub use inspect::texts;
 use keyspace::Keyspace;
+pub use limits::Limits;
 
 /// The key whose commands are logged.
 pub static TRACED: OnceLock<String> = OnceLock::new();
@@ -98,6 +101,7 @@ pub struct Datastore {
     /// When the meter of the cost has last looked at it. A datastore that replaces another one has an earlier time.
     pub seen_at: u64,
     pub policy: Policy,
+    pub limits: Limits,
     /// It refuses writes, as after a failure of its disk.
     pub is_refusing: bool,
     /// It is at its memory limit, and can evict nothing.
@@ -168,6 +172,7 @@ impl Datastore {
             policy,
             is_refusing,
             is_full,
+            limits: Limits::default(),
             clock_error: 0,
             evicted: 0,
             flushes: 0,
@@ -270,6 +275,10 @@ impl Datastore {
                 encode::bulk(info.as_bytes(), out);
             }
             (b"CONFIG", [b"GET", b"save"]) => encode::command(&["save", self.saved_at.map_or("", |_| "3600 1")], out),
+            (b"CONFIG", [b"GET", b"proto-max-bulk-len", _]) => self.limits.write(out)?,
+            (b"GETBIT", [_, offset]) if !self.limits.has_bit(offset) => {
+                return Err("ERR bit offset is not an integer or out of range".into());
+            }
             (b"COMMAND", [what, command @ ..]) if is(what, "getkeys") || is(what, "getkeysandflags") => {
                 write_keys(command, is(what, "getkeysandflags"), out)?;
             }

@@ -10,6 +10,7 @@
 mod rereads;
 mod script;
 mod sets;
+pub mod sizes;
 mod stages;
 #[cfg(test)]
 mod tests;
@@ -82,6 +83,9 @@ pub struct Batch {
     sets: Sets,
     /// The number of commands that have the text of a script.
     evals: usize,
+    /// The commands whose long words are sent in parts, and the bytes of those that are refused for their size.
+    in_parts: Vec<usize>,
+    bytes_left_out: usize,
     is_scripted: bool,
     /// The command that writes the open marker of `stages`, if the batch may need one.
     opening: Option<Vec<u8>>,
@@ -281,7 +285,7 @@ impl Batch {
             return out.extend_from_slice(stages.commands());
         }
         (self.received, self.errors) = (0, Vec::new());
-        let is_verbatim = self.is_sent_as_pushed() && self.evals < 2;
+        let is_verbatim = self.is_sent_as_pushed() && self.evals < 2 && self.in_parts.is_empty();
         if !is_verbatim {
             self.sets = Sets::default();
         }
@@ -294,7 +298,10 @@ impl Batch {
             self.sets.write(&self.commands, out);
         } else {
             let mut texts = Texts::default();
-            self.sent().for_each(|(_, command)| texts.write(command, out));
+            self.sent().for_each(|(at, command)| match at.is_some_and(|at| self.in_parts.contains(&at)) {
+                true => script::write_one(command, out),
+                false => texts.write(command, out),
+            });
         }
         out.extend_from_slice(EXEC);
     }
@@ -391,7 +398,7 @@ impl Batch {
         Progress::Again
     }
 
-    /// The datastore is out of memory. The requests that it would refuse get its error.
+    /// The datastore takes no transaction. The requests that it would refuse when it is out of memory get this error.
     fn begin_script(&mut self, error: &[u8]) {
         let (commands, mut bare, mut refused): (Vec<&[u8]>, _, _) =
             (Frames(&self.commands).collect(), Vec::new(), Vec::new());

@@ -15,7 +15,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `batches`, `flight`, `session`, `pace` | plans a batch, and handles its replies; chooses its time |
+//! | `batches`, `flight`, `session`, `pace`, `limits` | plans a batch, and handles its replies; chooses its time and its size |
 //! | `apply`, `insertions`, `lives`, `steps` | the commands for entries of other replicas, and their replies |
 //! | `execute`, `scripts`, `libraries`, `markers` | the other parts of a batch: calls, and the marker |
 //! | `held`, `void` | replies that wait for a majority, and decisions that never get one |
@@ -54,6 +54,7 @@ mod insertions;
 mod lacking;
 mod late_deletions;
 mod libraries;
+mod limits;
 mod lives;
 mod losses;
 mod markers;
@@ -133,6 +134,7 @@ pub struct Replica {
     markers: markers::Markers,
     pace: pace::Pace,
     libraries: libraries::Libraries,
+    limits: limits::SizeLimits,
     listing: Option<flush::Listing>,
     copying: copying::Copying,
     overtaken: derived::Overtaken,

@@ -1,5 +1,6 @@
 -- Executes commands. Returns their replies.
--- ARGV: for each command the number of its words, and the words.
+-- ARGV: for each command the number of its words, and the words. Then the parts of the long words, whose places are empty.
+-- The last argument has `all`, or `one` for the reply of a single command, and then `PLACE:PARTS` for each long word from the last.
 -- SPLIT precedes a long command and the number of words that each of its pieces repeats. A piece has whole pairs and triples.
 local function split(head, first, last)
   local sum = 0
@@ -52,9 +53,15 @@ local function execute(first, last)
   if ARGV[first] == 'ENDED' then return ended(unpack(ARGV, first + 1, last)) end
   return redis.pcall(unpack(ARGV, first, last))
 end
+local plan = table.remove(ARGV)
+for place, parts in string.gmatch(plan, '(%d+):(%d+)') do
+  ARGV[tonumber(place)] = table.concat(ARGV, '', #ARGV - parts + 1)
+  for _ = 1, tonumber(parts) do table.remove(ARGV) end
+end
 local replies, at = {}, 1
 while at <= #ARGV do
   local last = at + ARGV[at]
   replies[#replies + 1], at = attempt(execute, at + 1, last), last + 1
 end
+if string.find(plan, '^one') then return replies[1] end
 return replies

@@ -52,6 +52,9 @@ fn is_own(command: &[u8]) -> bool {
         .any(|head| Arguments::of(command).take(head.len()).eq(head))
 }
 
+/// A longer word is sent in parts of this size, which every datastore takes.
+const PART_BYTES: usize = 512 << 10;
+
 /// The blocking commands that a full datastore serves. `apply.lua` takes their elements without a wait.
 const BLOCKING_POPS: [&str; 6] = ["blpop", "brpop", "bzpopmin", "bzpopmax", "blmpop", "bzmpop"];
 
@@ -111,18 +114,39 @@ pub fn is_too_long(command: &[u8]) -> bool {
 
 /// Appends one script that executes these commands, also when the datastore is out of memory.
 pub fn write<'a>(commands: impl Iterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
-    let (mut arguments, mut count) = (Vec::new(), 3);
+    write_as("all", commands, out);
+}
+
+/// Appends a script that has the effect and the reply of this command, and no long word.
+pub fn write_one(command: &[u8], out: &mut Vec<u8>) {
+    write_as("one", [command].into_iter(), out);
+}
+
+fn write_as<'a>(mode: &str, commands: impl Iterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
+    let (mut arguments, mut count, mut parts, mut joins) = (Vec::new(), 0, Vec::new(), Vec::new());
     for command in commands {
         let head = head_of(command).filter(|_| is_long(command)).map(|head| head.to_string());
-        let mut words: Vec<&[u8]> = head.iter().flat_map(|head| [b"SPLIT", head.as_bytes()]).collect();
-        words.extend(Arguments::of(command).skip(if is_own(command) { 3 } else { 0 }));
-        encode::bulk(words.len().to_string().as_bytes(), &mut arguments);
-        words.iter().for_each(|word| encode::bulk(word, &mut arguments));
-        count += 1 + words.len();
+        let words = Arguments::of(command).skip(if is_own(command) { 3 } else { 0 });
+        let before: Vec<&[u8]> = head.iter().flat_map(|head| [b"SPLIT", head.as_bytes()]).collect();
+        let words: Vec<&'a [u8]> = words.collect();
+        encode::bulk((before.len() + words.len()).to_string().as_bytes(), &mut arguments);
+        before.iter().for_each(|word| encode::bulk(word, &mut arguments));
+        count += 1 + before.len();
+        for word in words {
+            count += 1;
+            encode::bulk(if word.len() > PART_BYTES { b"" } else { word }, &mut arguments);
+            if word.len() > PART_BYTES {
+                joins.push(format!(" {count}:{}", word.len().div_ceil(PART_BYTES)));
+                parts.extend(word.chunks(PART_BYTES));
+            }
+        }
     }
-    encode::array_head(count, out);
+    encode::array_head(4 + count + parts.len(), out);
     [b"EVAL", APPLY.as_bytes(), b"0"].iter().for_each(|word| encode::bulk(word, out));
     out.extend_from_slice(&arguments);
+    parts.into_iter().for_each(|part| encode::bulk(part, out));
+    joins.reverse();
+    encode::bulk((mode.to_owned() + &joins.concat()).as_bytes(), out);
 }
 
 #[cfg(test)]

@@ -102,6 +102,7 @@ impl Replica {
         self.plan_inquiry(flight, may_write, cx);
         self.plan_readings(flight, cx);
         self.plan_search(flight, jobs, cx);
+        self.limits.plan(flight, jobs, cx);
         if is_read_only {
             return self.plan_jobs(flight, jobs, cx);
         }
@@ -142,6 +143,7 @@ impl Replica {
 
     fn send_flight(&mut self, mut flight: Flight, cx: &mut Context) {
         self.plan_marker(&mut flight, cx);
+        flight.batch.fit(self.limits.assumed(cx.now));
         flight.batch.send(&mut cx.out.to_datastore);
         cx.counts.batches += 1;
         self.pace.on_batch(cx.now);
@@ -183,6 +185,7 @@ impl Replica {
                     self.session.end_refusal();
                 }
                 self.speculation.on_answer();
+                self.limits.on_executed(&flight.batch);
                 self.complete(*flight, &replies, Value::of(found).text(), cx);
             }
         }
@@ -191,6 +194,7 @@ impl Replica {
 
     pub fn on_datastore_lost(&mut self, cx: &mut Context) {
         if let Some(flight) = self.session.lose() {
+            self.limits.on_lost(&flight, cx.now);
             flight.abandon_jobs(Failure::DatastoreLost, cx);
             // The number of that decision must not be used again in this term.
             if flight.decides() {

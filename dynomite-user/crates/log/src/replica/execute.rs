@@ -158,6 +158,7 @@ impl Replica {
                 && (flight.batch.bytes() < BYTES_MAX || flight.jobs.is_empty())
                 && (!self.libraries.is_unchecked() || flight.write_error.is_some())
                 && job.search == Search::Done
+                && self.limits.admits(&job, flight, cx.now)
                 && (has_room || !job.call.has_writes)
                 && (flight.applied.includes(&job.after) || !Rule::After.holds())
                 && (job.term.is_none() || may_decide && !self.waits_for_keys(&job, cx))
@@ -230,6 +231,7 @@ impl Replica {
         let scripts =
             if call.has_scripts { Scripts::plan(&call, &mut requests, flight, cx) } else { Scripts::default() };
         let (mut first, mut transaction, mut has_write) = (flight.batch.count(), None, false);
+        let (mut bytes, mut written) = (flight.batch.bytes(), flight.written.len());
         transaction::each_or_name(&call.frames, |request| {
             // A datastore with MISCONF also refuses the PING of a barrier.
             has_write |= request
@@ -269,8 +271,10 @@ impl Replica {
                 flight.batch.end_request(first);
                 if let (Some(error), true) = (&flight.write_error, std::mem::take(&mut has_write)) {
                     flight.batch.refuse(first, error);
+                } else if flight.batch.refuse_if_too_large((first, bytes), flight.written.len(), self.limits.known()) {
+                    flight.written.truncate(written);
                 }
-                first = flight.batch.count();
+                (first, bytes, written) = (flight.batch.count(), flight.batch.bytes(), flight.written.len());
             }
         });
         let commands = start..flight.batch.count();

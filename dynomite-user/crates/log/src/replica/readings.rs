@@ -48,6 +48,7 @@ pub enum Reading {
     Touched(BTreeSet<Bytes>),
     Policy,
     Libraries,
+    Limits { tasks: Vec<u64>, lengths: BTreeSet<usize> },
     Ignored,
 }
 
@@ -172,6 +173,7 @@ impl Replica {
             Reading::Touched(keys) => self.on_touched(keys, replies, cx),
             Reading::Policy => self.eviction.read_policy(replies.take_one()),
             Reading::Libraries => self.libraries.on_list(replies.take_one(), &cx.recorder),
+            Reading::Limits { tasks, lengths } => self.limits.on_reading(tasks, &lengths, replies),
             Reading::Ignored => _ = replies.next(),
         }
     }

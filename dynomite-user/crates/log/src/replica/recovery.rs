@@ -25,6 +25,7 @@ use super::archive::Archive;
 use super::bridge::Bridge;
 use super::delivery::Delivery;
 use super::execute::written_keys;
+use super::limits;
 use crate::batch::Frames;
 use crate::context::Context;
 use crate::dirty::DirtyKeys;
@@ -44,7 +45,7 @@ use crate::rules::Rule;
 use crate::view::View;
 
 /// The first commands of a connection, without the two for each served database.
-const QUESTIONS: usize = 9;
+const QUESTIONS: usize = 10;
 
 impl Replica {
     pub fn open(recovered: Recovered, cx: &mut Context) -> Replica {
@@ -92,6 +93,7 @@ impl Replica {
             markers: Default::default(),
             pace: Default::default(),
             libraries: Default::default(),
+            limits: Default::default(),
             listing: Default::default(),
             copying: Default::default(),
             overtaken: Default::default(),
@@ -157,6 +159,7 @@ impl Replica {
             &[b"PEXPIRETIME", positions.as_bytes()],
             &[b"INFO", b"memory", b"keyspace", b"persistence", b"stats", b"commandstats"],
             &[b"CONFIG", b"GET", b"save"],
+            &limits::QUESTION,
         ];
         questions.iter().for_each(|words| encode::command(words, &mut cx.out.to_datastore));
         // The first database stays selected.
@@ -176,19 +179,21 @@ impl Replica {
         let count = QUESTIONS + 2 * usize::from(cx.settings.databases.count);
         let replies: Vec<&[u8]> = Frames(inbox).take(count).collect();
         // The datastore may deny INFO and CONFIG.
-        let is_optional = |at: usize| (QUESTIONS - 2..QUESTIONS).contains(&at);
+        let is_optional = |at: usize| (QUESTIONS - 3..QUESTIONS).contains(&at);
         if let Some(at) = (0..replies.len()).find(|at| !is_optional(*at) && replies[*at].starts_with(b"-")) {
             self.refuse_connection(if at == 6 { " (the log needs Redis 7.0 or later)" } else { "" }, replies[at], cx);
             cx.out.closes_datastore = true;
             return inbox.len();
         }
-        let Some(&[_, _, _, position, written, recorded, _, info, config, ref sizes @ ..]) = replies.get(..count)
+        let Some(&[_, _, _, position, written, recorded, _, info, config, limits, ref sizes @ ..]) =
+            replies.get(..count)
         else {
             return 0;
         };
         let is_first_answer = !self.session.has_answered();
         self.markers.on_read(Value::of(position).text());
         self.eviction.read_policy(info);
+        self.limits.on_configuration(limits);
         self.audit.on_greeting(info, self.eviction.evicts(), cx);
         self.archive.on_greeting(info, config, self.store.floor());
         self.session.on_greeted(cx.random.u64(1..));
