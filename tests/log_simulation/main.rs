@@ -59,6 +59,8 @@ mod planned;
 mod progress;
 #[cfg(test)]
 mod readiness;
+#[cfg(test)]
+mod restarts;
 mod ring;
 #[cfg(test)]
 mod saves;

@@ -185,6 +185,7 @@ impl World {
             ..settings()
         };
         let settings = Settings { version_max: self.nodes[at].version_max.unwrap_or(Version::NEWEST), ..settings };
+        let settings = Settings { host: self.nodes[at].is_memory_only.then(|| at.to_string()), ..settings };
         let mut writer = Writer::new(settings, self.id(at), self.random.u64(..));
         writer.set_time(self.moment(at), self.wall_millis(at) * 1000);
         let (worker, node) = (Worker::new(self.topology(at), self.moment(at)), &mut self.nodes[at]);

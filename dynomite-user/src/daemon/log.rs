@@ -155,13 +155,16 @@ impl WriterThread for Writers {
         // Without it every start counts as one after a power failure.
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")
             .unwrap_or_else(|_| format!("{:?}", std::time::SystemTime::now()));
+        let directory = state_file::path(&cluster.config, "log");
+        let host = fs::read_to_string("/proc/sys/kernel/hostname").ok().filter(|_| directory.is_none());
+        let host = host.map(|name| format!("{name}:{}", cluster.config.dyn_listen.port));
         // `stop` must either find the writer, or prevent its start.
         let mut thread = Some(lock(&self.thread)).filter(|_| !control.node.is_draining())?;
         let (prepared, node, (sender, ended)) = (self.prepared.take()?, begin(), channel());
         let options = Options {
-            settings: Settings { greeting: self.io.greeting.clone(), boot, ..settings },
+            settings: Settings { greeting: self.io.greeting.clone(), boot, host, ..settings },
             id: node.id(),
-            directory: state_file::path(&cluster.config, "log"),
+            directory,
             name: format!("dynomite-log-{:08x}", crc32fast::hash(cluster.config.dyn_listen.to_string().as_bytes())),
             clock: cluster.clock,
             writes: WriteTracker::new(control.requests.versions()),

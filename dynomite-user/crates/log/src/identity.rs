@@ -25,7 +25,7 @@ use crate::position::{NodeId, Origin, Vector};
 use crate::record::State;
 use crate::rules::invariant;
 pub use rivals::Rivals;
-pub use stream::OwnStream;
+pub use stream::{OwnStream, adoptable, sign};
 
 /// Where the keys of the datastore come from.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

@@ -35,7 +35,7 @@ impl Stamp {
 }
 
 /// The number of the last entry of each stream, sorted by origin. A stream that is not listed is at 0.
-/// A vector never forgets a stream, so each incarnation adds about 12 bytes to every later entry.
+/// A vector never forgets a stream, so each new one adds about 12 bytes to every later entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vector(SmallVec<[(Origin, u64); 4]>);
 

@@ -86,7 +86,7 @@ use crate::dirty::DirtyKeys;
 use crate::election::Election;
 use crate::entry::{Entry, Voter};
 use crate::history::Span;
-use crate::identity::{Identity, OwnStream, Rivals};
+use crate::identity::{self, Identity, OwnStream, Rivals};
 use crate::loss::Loss;
 use crate::merge::Window;
 use crate::message::{Fitness, Message, Report, Trouble};
@@ -314,9 +314,9 @@ impl Replica {
 
     /// From now on this replica is another voter, and has another stream.
     fn renew_incarnation(&mut self, cx: &mut Context) {
-        let origin = Origin::random(&mut cx.random);
+        let origin = identity::sign(Origin::random(&mut cx.random), cx);
         self.election.renew(origin);
-        self.stream = OwnStream::new(origin);
+        self.stream.renew(origin);
         cx.out.closes_datastore |= self.session.flight().is_some_and(|flight| flight.has_writes);
     }
 

@@ -216,7 +216,9 @@ impl Shard {
         }
         let begins_to_ask = report.asks && cx.peers.asking(cx.now).all(|id| id != from);
         let (fitness, is_gone, was_deaf) = (report.fitness, report.is_gone, cx.peers.is_deaf(from));
+        let process = report.process;
         let (before, has_same_members) = cx.view.peers.set_report(from, report, cx.view.id, cx.view.now);
+        self.replica.iter_mut().filter(|_| process != before.process).for_each(Replica::on_new_process);
         if fitness != before.fitness {
             self.router.hurry(cx.now);
         }

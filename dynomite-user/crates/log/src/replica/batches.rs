@@ -99,6 +99,7 @@ impl Replica {
         let may_write = may_write && !cx.defers_to_clock() && !self.audit.is_blocking();
         // The marker of the next entry stands for all earlier ones of its stream.
         let may_write = may_write && !is_read_only && flight.applied.includes(&self.own_entries());
+        let may_write = may_write && !self.waits_for_stream(flight, cx);
         self.plan_inquiry(flight, may_write, cx);
         self.plan_readings(flight, cx);
         self.plan_search(flight, jobs, cx);

@@ -23,7 +23,6 @@ use crate::effect::forms::write_flush;
 use crate::effect::{FUNCTIONS, Kind, move_into};
 use crate::entry::{Decision, Entry};
 use crate::message::Trouble;
-use crate::position::Origin;
 use crate::reduced::Dropped;
 use crate::scan::{START, Scan};
 use crate::view::View;
@@ -283,7 +282,7 @@ impl Replica {
         let (origin, number) = match job.term {
             Some(_) => (self.election.base().stream, self.election.position(&self.store).1 + 1),
             None => {
-                let stream = self.stream.for_next_entry(&cx.view, || Origin::random(&mut cx.random));
+                let stream = self.stream_for_entry(flight, cx);
                 (stream, self.store.logged().get(stream) + 1)
             }
         };

@@ -1,16 +1,23 @@
 //! The marker that a replica's datastore has, and the one that each batch writes.
 
+use std::time::Duration;
+
 use dynomite_ring::TokenSet;
 
 use super::Replica;
 use super::flight::Flight;
 use crate::clocks::Clocks;
 use crate::context::Context;
+use crate::identity;
 use crate::marker::{Author, Executed, Marker, Place};
 use crate::phase::Stop;
 use crate::position::{Origin, Vector};
 use crate::rules::invariant;
 use crate::settings::Names;
+use crate::view::View;
+
+/// So long after its start a process has exchanged reports with every replica that is up.
+const ADOPTION_TIME: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Default)]
 pub struct Markers {
@@ -81,6 +88,29 @@ impl Markers {
 }
 
 impl Replica {
+    /// Returns true while the first entry of a new process waits for the reports with which it can continue a stream.
+    pub(super) fn waits_for_stream(&self, flight: &Flight, view: &View) -> bool {
+        self.stream.wants_earlier(self.store.logged(), view)
+            && view.now.since(self.phase.survey().since) < ADOPTION_TIME
+            && self.adoptable_stream(flight, view).is_none()
+    }
+
+    /// Returns the stream of the next own entry.
+    pub(super) fn stream_for_entry(&mut self, flight: &Flight, cx: &mut Context) -> Origin {
+        let mut own = self.stream;
+        let earlier = || self.adoptable_stream(flight, &cx.view);
+        let stream = own.for_next_entry(&cx.view, earlier, || Origin::random(&mut cx.random));
+        self.stream = own;
+        stream
+    }
+
+    fn adoptable_stream(&self, flight: &Flight, view: &View) -> Option<Origin> {
+        let mut used = self.identity.parent().clone();
+        [self.store.logged(), self.streams.known()].into_iter().for_each(|entries| used.join(entries));
+        self.phase.survey().marker.iter().for_each(|marker| used.join(&marker.applied));
+        identity::adoptable(&flight.applied, &used, view)
+    }
+
     /// Gives the entry of a batch its stream and its number, and returns the marker behind the batch.
     fn next_marker(&mut self, flight: &mut Flight, cx: &mut Context) -> Marker {
         let (mut applied, mut executed) = (flight.applied.clone(), self.speculation.executed());
@@ -96,7 +126,7 @@ impl Replica {
                     (stream, number)
                 }
                 None => {
-                    let stream = self.stream.for_next_entry(&cx.view, || Origin::random(&mut cx.random));
+                    let stream = self.stream_for_entry(flight, cx);
                     applied.set(stream, self.store.logged().get(stream) + 1);
                     (stream, applied.get(stream))
                 }

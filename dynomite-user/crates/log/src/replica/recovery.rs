@@ -122,7 +122,7 @@ impl Replica {
         replica.applied.meet(replica.store.logged());
         replica.applied.join(replica.store.floor());
         replica.streams.add_known(replica.store.logged());
-        replica.stream = OwnStream::inherit(origin, replica.store.logged().get(origin));
+        replica.stream.inherit(origin, replica.store.logged().get(origin));
         if is_damaged {
             replica.archive.set_state(FileState::Damaged);
             replica.lose_wholeness("a file of its log is damaged", cx);
@@ -222,7 +222,7 @@ impl Replica {
         let author = marker.as_ref().filter(|one| self.identity.has_written(one)).and_then(|marker| marker.author);
         let may_inherit = is_first_answer && (sealed.is_some() || self.stream.is_inherited());
         if let Some(Author { stream, .. }) = author.filter(|author| may_inherit && author.node == cx.id) {
-            self.stream = OwnStream::inherit(stream, self.streams.known().get(stream).max(self.applied.get(stream)));
+            self.stream.inherit(stream, self.streams.known().get(stream).max(self.applied.get(stream)));
         }
         let last_keys = last_batch(Value::of(written).text().unwrap_or_default(), Value::of(recorded).list());
         let executed = self.speculation.executed().or(self.phase.survey().unmarked_decision);

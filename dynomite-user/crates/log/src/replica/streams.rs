@@ -14,6 +14,7 @@ use crate::message::{Content, Message, ReplicaReport};
 use crate::position::{NodeId, Origin, Vector};
 use crate::record::Record;
 use crate::reduced::Saved;
+use crate::rules::Rule;
 use crate::version::Version;
 use crate::view::View;
 
@@ -158,6 +159,13 @@ impl Replica {
                 "this node's log is older than what the other replicas have of it, so it votes as a new replica"
             );
             self.renew_incarnation(cx);
+        }
+    }
+
+    /// Another replica has a new process, which may give other entries the numbers of those that no log has got.
+    pub fn on_new_process(&mut self) {
+        if Rule::FreshStream.holds() {
+            (self.streams.early, self.streams.early_bytes) = Default::default();
         }
     }
 
