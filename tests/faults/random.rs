@@ -2,7 +2,7 @@
 //!
 //! A schedule stays within what replication promises to survive, so that every anomaly is a fault of the product. Nodes
 //! keep their disks, and only one datastore ever loses its data or the end of its file. Only the host of that
-//! datastore is ever destroyed, or restored from a snapshot.
+//! datastore is ever destroyed, flushed, or restored from a snapshot.
 
 use fastrand::Rng;
 
@@ -62,7 +62,12 @@ pub fn scenario(seed: u64) -> Scenario {
             if random.u8(..3) == 0 && scenario.promise() != Promise::Fresh {
                 faults_with_snapshot(&mut random, &scenario, &hosts, fragile)
             } else {
-                faults(&mut random, &scenario, &hosts, fragile, SCHEDULE_MS)
+                let mut steps = faults(&mut random, &scenario, &hosts, fragile, SCHEDULE_MS);
+                // Other levels may read a flushed datastore for a second.
+                if scenario.promise() == Promise::Linearizable && random.bool() {
+                    steps.insert(random.usize(..steps.len()), Step::Flush(fragile));
+                }
+                steps
             }
         }
         Kind::Changing => changes(&mut random, &mut scenario),
@@ -245,9 +250,17 @@ mod tests {
     #[test]
     fn some_seed_has_each_level_and_each_fault_of_a_disk_or_of_the_bandwidth() {
         let all = format!("{:?}", (0..100).map(scenario).collect::<Vec<_>>());
-        for word in
-            [" One", " Quorum", " SafeQuorum", "EachSafeQuorum", "FillDisk", "StallDisk", "Restore", "Bandwidth"]
-        {
+        for word in [
+            " One",
+            " Quorum",
+            " SafeQuorum",
+            "EachSafeQuorum",
+            "FillDisk",
+            "StallDisk",
+            "Restore",
+            "Bandwidth",
+            "Flush",
+        ] {
             assert!(all.contains(word), "{word}");
         }
     }
@@ -259,9 +272,10 @@ mod tests {
                 Step::Kill(Target::Datastore(host)) | Step::Stop(Target::Datastore(host)) if !scenario.has_aof => {
                     Some(host)
                 }
-                Step::FillDisk(Target::Datastore(host)) | Step::Destroy(host) | Step::RestoreSnapshot(host) => {
-                    Some(host)
-                }
+                Step::FillDisk(Target::Datastore(host))
+                | Step::Destroy(host)
+                | Step::RestoreSnapshot(host)
+                | Step::Flush(host) => Some(host),
                 _ => None,
             });
             assert!(losing.collect::<BTreeSet<_>>().len() <= 1, "{scenario:?}");

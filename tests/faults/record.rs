@@ -108,6 +108,11 @@ impl<'a> Recorder<'a> {
         if scenario.schedule().contains(&Step::KeptLog) {
             recorder.baselines = recorder.hosts.iter().map(Baseline::of).collect::<Result<_>>()?;
         }
+        // An older version of the log notices no flush.
+        let has_flush = scenario.schedule().iter().any(|step| matches!(step, Step::Flush(_)));
+        if has_flush && recorder.hosts[0].has_log() == Some(true) {
+            recorder.await_newest_version();
+        }
         recorder.origin = Instant::now();
         Ok(recorder)
     }
@@ -215,6 +220,7 @@ impl<'a> Recorder<'a> {
             Step::Downgrade(host) => self.hosts[host].install(self.programs, self.scenario.upgrades_from)?,
             Step::Replication(host, value) => self.hosts[host].set_option("replication", value)?,
             Step::ForgetScripts(host) => drop(self.hosts[host].connect_datastore()?.query(&["SCRIPT", "FLUSH"])?),
+            Step::Flush(host) => drop(self.hosts[host].connect_datastore().and_then(|mut it| it.query(&["FLUSHDB"]))),
             Step::Join(host) | Step::Replace(host) => self.join(host)?,
             Step::Move(host, position) => self.move_to(host, position),
             Step::Leave(host) => self.leave(host),

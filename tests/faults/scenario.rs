@@ -119,6 +119,8 @@ pub enum Step {
     Replication(usize, &'static str),
     /// SCRIPT FLUSH at this host's datastore.
     ForgetScripts(usize),
+    /// FLUSHDB at this host's datastore, if that runs.
+    Flush(usize),
 
     /// Starts a spare host. This step and the next four only begin a change of the members.
     Join(usize),
@@ -221,7 +223,7 @@ impl Scenario {
             Step::Install(host) | Step::Downgrade(host) => host >= hosts || self.upgrades_from.is_none(),
             Step::HotRestart(host) | Step::ForgetScripts(host) | Step::Replication(host, _) => host >= hosts,
             Step::Bandwidth(host, _) | Step::StallDisk(host) | Step::ResumeDisk(host) => host >= hosts,
-            Step::SaveSnapshot(host) | Step::RestoreSnapshot(host) => host >= hosts,
+            Step::SaveSnapshot(host) | Step::RestoreSnapshot(host) | Step::Flush(host) => host >= hosts,
             Step::UnreadyWithin(host, _) | Step::TakesWrite(host) | Step::LargeWrite(host, _) => host >= hosts,
             Step::KeptLog | Step::LeftLog | Step::KeptVersion | Step::NewVersion => false,
             Step::Join(host) => !(hosts - self.spares.len()..hosts).contains(&host),
