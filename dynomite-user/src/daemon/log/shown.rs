@@ -133,11 +133,6 @@ impl Sections for ShownLog {
         section.gauge("term", "the last term that this replica has granted", status.term);
         section.gauge("bytes", "the size of the entries that the log keeps", status.bytes as u64);
         section.gauge(
-            "reduced_percent",
-            "how much of their memory the keys of a long outage take",
-            status.reduced_percent,
-        );
-        section.gauge(
             "full",
             "1 while the log is at log_bytes_max, so that writes fail after the timeout",
             status.is_full.into(),
@@ -146,6 +141,11 @@ impl Sections for ShownLog {
             "clock_wrong",
             "1 while this node's clock is over 5 seconds away from those of most replicas",
             status.has_wrong_clock.into(),
+        );
+        section.gauge(
+            "reduced_percent",
+            "how much of their memory the keys of a long outage take",
+            status.reduced_percent,
         );
         section.gauge("unapplied_entries", "entries that the datastore does not have yet", status.unapplied);
         section.gauge("keys_in_doubt", "keys that wait for an image or a copy", status.keys_in_doubt as u64);
