@@ -73,6 +73,16 @@ fn full_disks_make_nodes_unready_only_while_another_replica_serves() {
 }
 
 #[test]
+fn a_replica_that_gets_no_write_notices_that_it_shares_a_full_disk() {
+    let mut world = cluster(&[3], false);
+    fill_disks(&mut world, &[0, 1]);
+    world.run(5000);
+    world.nodes[2].is_disk_full = true;
+    world.run(1000);
+    assert_eq!([0, 1, 2].map(|at| readiness(&world, at)), [0, 1, 2].map(|_| format!("shared: {DISK}")));
+}
+
+#[test]
 fn a_datacenter_without_disks_is_unready_while_another_one_serves() {
     let mut world = cluster(&[2, 1], false);
     fill_disks(&mut world, &[0, 1]);

@@ -81,6 +81,8 @@ mod witnesses;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use dynomite_base::Moment;
+
 use crate::context::Context;
 use crate::dirty::DirtyKeys;
 use crate::election::Election;
@@ -163,6 +165,12 @@ impl Replica {
     /// Returns the committed entries that the datastore has.
     pub fn applied(&self) -> &Vector {
         &self.applied
+    }
+
+    /// Returns true if a batch from before this time may have written entries that `applied` does not have yet.
+    pub fn may_have_written_by(&self, time: Moment) -> bool {
+        let writes = |flight: &flight::Flight| flight.has_writes || flight.applied != self.applied;
+        self.session.flight().is_some_and(|flight| flight.sent_at <= time && writes(flight))
     }
 
     /// Returns those of these entries that another replica can fetch from this one, or has already.
@@ -300,6 +308,7 @@ impl Replica {
         self.settle_unanswerable(cx);
         self.forget_answers(cx);
         self.report_found(cx);
+        self.test_disk(cx);
     }
 
     /// This replica is now that of a part of its shard, and has no files yet.

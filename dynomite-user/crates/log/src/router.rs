@@ -69,6 +69,8 @@ pub struct Router {
     scripts_sent: BTreeSet<(NodeId, Sha)>,
     /// This node has no replica, because its files cannot be written.
     pub has_failed_disk: bool,
+    /// The reads of clients with a cache that wait for the end of a batch.
+    behind_batch: Vec<u64>,
     retries_at: Moment,
     has_waiting: bool,
 }
@@ -187,6 +189,12 @@ impl Router {
         }
         if let (Choice::Execute(_) | Choice::Final(..), Some(replica)) = (choice, replica) {
             if task.call.is_cached && matches!(choice, Choice::Final(..)) {
+                // The datastore reports a change before it answers the batch, and the client may already have heard of it.
+                if replica.may_have_written_by(task.since) {
+                    self.behind_batch.push(number);
+                    self.has_waiting = true;
+                    return task.state = State::Waiting(Failure::Lagging);
+                }
                 after.join(replica.applied());
             }
             if let Some(blocking) = &mut task.blocking {
@@ -451,6 +459,14 @@ impl Router {
                         _ => {}
                     }
                 }
+            }
+        }
+        let mut behind_batch = std::mem::take(&mut self.behind_batch);
+        behind_batch.sort_unstable();
+        behind_batch.dedup();
+        for number in behind_batch {
+            if let Some(Task { state: State::Waiting(_), .. }) = self.tasks.get(&number) {
+                self.dispatch(number, replica.as_deref(), cx);
             }
         }
         if self.retries_at <= cx.now {

@@ -3,6 +3,7 @@
 use super::Replica;
 use super::archive::BACKLOG_FILES_MAX;
 use crate::context::Context;
+use crate::fault::Fault;
 use crate::loss::Loss;
 use crate::position::Vector;
 use crate::record::{Record, Segment, State, header};
@@ -73,6 +74,13 @@ impl Replica {
             self.begin_file(false, cx);
         }
         self.ask_for_pieces(cx);
+    }
+
+    /// Only a write shows that a disk fails. A replica that gets none would not notice that it shares this fault with the others.
+    pub(super) fn test_disk(&mut self, cx: &mut Context) {
+        if cx.members.group().any(|id| cx.peers.fault(id, cx.now) == Some(Fault::DiskFailed)) {
+            self.record_state(self.files.saved.floor.clone(), cx);
+        }
     }
 
     pub(super) fn record_state(&mut self, mut floor: Vector, cx: &mut Context) {
