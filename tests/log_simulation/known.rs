@@ -51,6 +51,7 @@ impl Evidence<'_> {
         let shards = all().map(|status| status.shards).max().unwrap_or(1);
         let last = self.key.and_then(|case| case.key.history.iter().map(Request::ended).max()).unwrap_or(u64::MAX);
         all().map(|status| status.counts.shortfalls).sum::<u64>() == (flushes().count() * shards) as u64
+            && self.run.injected.iter().all(|one| one.is_newest)
             && flushes().all(|at| last.saturating_add(1000) < at)
     }
 }

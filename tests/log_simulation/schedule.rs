@@ -70,6 +70,8 @@ pub struct Injected {
     pub at: u64,
     pub node: usize,
     pub fault: Fault,
+    /// False for a flush at a node that uses an older version of the log.
+    pub is_newest: bool,
 }
 
 pub struct Run {
@@ -312,7 +314,9 @@ impl Run {
         if fault.changes_ring() {
             self.timeline.on_ring_change();
         }
-        self.injected.push(Injected { at: world.now, node: at, fault });
+        let status = (fault == Fault::FlushKeys).then(|| world.nodes[at].writer.as_ref().map(|writer| writer.status()));
+        let is_newest = status.flatten().is_none_or(|status| status.version == dynomite_log::Version::NEWEST);
+        self.injected.push(Injected { at: world.now, node: at, fault, is_newest });
         inject(fault, at, world);
         self.timeline.observe(world);
     }

@@ -26,7 +26,7 @@ use crate::context::Context;
 use crate::dirty::ANSWER_TIMEOUT;
 use crate::effect::{ABSENT, integer};
 use crate::key_counts::{Class, KeyCounts, MISSING_MIN, OwnCount, scale};
-use crate::message::{Message, Sample};
+use crate::message::{Content, Message, Sample};
 use crate::peers::REPORT_PERIOD;
 use crate::position::NodeId;
 use crate::rules::Rule;
@@ -59,6 +59,8 @@ pub struct Audit {
     pub(super) flushes: OutsideFlushes,
     classes: BTreeMap<Class, ClassState>,
     check: Option<Check>,
+    /// A flush is not compared yet with all replicas that may have the keys, for example because they are away.
+    awaits_witness: bool,
     /// The first `Scan` of each rebuild, which waits for the next count and its check.
     scans: Vec<(NodeId, Message)>,
 }
@@ -147,7 +149,8 @@ impl Audit {
 
     /// Returns true while a key that the datastore lacks may be a lost one.
     pub fn doubts_absence(&self) -> bool {
-        self.check.as_ref().is_some_and(|check| check.own.is_new || check.own.has_fallen() || check.follows_flush)
+        let doubts = |check: &Check| check.own.is_new || check.own.has_fallen() || check.follows_flush;
+        self.awaits_witness || self.check.as_ref().is_some_and(doubts)
     }
 
     /// A new connection has got this reply to INFO.
@@ -215,7 +218,11 @@ impl Audit {
             check.own.is_new = self.flushes.is_urgent();
             return;
         }
-        if let Some((database, witness)) = self.flushes.next_comparison(view) {
+        let next = self.flushes.next_comparison(view);
+        let may_have_keys =
+            |id| view.peers.last_report(id).is_none_or(|one| !matches!(one.content, Content::Partial { .. }));
+        self.awaits_witness = self.flushes.has_suspects() && view.others().any(|member| may_have_keys(member.id));
+        if let Some((database, witness)) = next {
             let class = Class { database, has_deadline: false };
             let own = ClassState::default().own_count(counts.of(class), evicted, self.flushes.is_urgent());
             self.check = Some(Check { follows_flush: true, ..Check::new(class, own, vec![witness], view.now) });
@@ -268,7 +275,7 @@ impl Replica {
 
     pub(super) fn advance_audit(&mut self, cx: &mut Context) {
         if !self.is_audited(cx) || !self.session.is_established() {
-            self.audit.check = None;
+            (self.audit.check, self.audit.awaits_witness) = (None, false);
             self.audit.is_stale |= !self.phase.is_whole();
             return self.release_scans(cx);
         }
@@ -306,7 +313,7 @@ impl Replica {
                 self.audit.flushes.on_rebuild();
                 cx.counts.shortfalls += 1;
             }
-            None if cx.now < self.audit.counts_at => self.release_scans(cx),
+            None if cx.now < self.audit.counts_at && !self.audit.awaits_witness => self.release_scans(cx),
             _ => {}
         }
     }

@@ -85,7 +85,15 @@ impl Replica {
         if let Some(list) = self.bridge.list.as_mut().filter(|list| cx.peers.is_delayed(list.source, cx.now)) {
             list.heard_at = cx.now;
         }
-        self.bridge.list.take_if(|list| list.asked.is_some() && cx.now.since(list.heard_at) >= ANSWER_TIMEOUT);
+        // A source that has no list any more does not answer.
+        let is_lost = |list: &List| {
+            let offer = cx.peers.report(list.source, cx.now).and_then(|report| report.history.offer.as_ref());
+            cx.now.since(list.heard_at) >= ANSWER_TIMEOUT
+                || offer.is_none_or(|offer| !self.store.logged().includes(&offer.keys))
+        };
+        if self.bridge.list.as_ref().is_some_and(|list| list.asked.is_some() && is_lost(list)) {
+            self.bridge.list = None;
+        }
         // A copy must have this replica's dropped writes. So a source that can fetch them from the files does that first.
         let is_ready = |report: &ReplicaReport| {
             report.logged.includes(self.store.floor())

@@ -127,6 +127,10 @@ impl OutsideFlushes {
         self.suspects.values().any(|suspect| suspect.has_fallen)
     }
 
+    pub fn has_suspects(&self) -> bool {
+        !self.suspects.is_empty()
+    }
+
     /// Returns the next database to compare, and the replica for that.
     pub fn next_comparison(&mut self, view: &View) -> Option<(u8, NodeId)> {
         let witnesses =
