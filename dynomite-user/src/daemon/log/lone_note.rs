@@ -21,6 +21,7 @@ const RECORDING_MILLIS: u64 = 24 * 3600 * 1000;
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// Deletions within this time are saved together.
 const PAUSE: Duration = Duration::from_millis(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const FIELDS_MAX: usize = 1000;
 
 /// How far this process is with the hash.
@@ -132,11 +133,15 @@ fn run(cluster: &Cluster) {
             lone_writes.set_recording(false);
             lone_writes.change(LoneState::give_up);
         }
+        let was_connected = connection.is_some();
         if let Err(error) = save(cluster, &mut connection) {
             tracing::debug!("the deletions that this node has served alone are not saved yet: {error}");
             lone_writes.change(|state| state.is_rewritten = true);
+            // A datastore that has restarted takes writes at once, and they count as this node's own only with the note.
             connection = None;
-            std::thread::sleep(CHECK_PERIOD);
+            if !was_connected {
+                std::thread::sleep(RETRY_PAUSE);
+            }
             continue;
         }
         {
