@@ -11,6 +11,10 @@ use crate::effect::{Effect, FUNCTIONS, Kind};
 use crate::entry::Entry;
 use crate::position::{Origin, Stamp, Vector};
 
+/// Adding so many effects holds up the writer only briefly.
+const STEP_EFFECTS: usize = 20_000;
+const STEP_ENTRIES: u64 = 16;
+
 /// The histories of the keys of some applied entries. It may be cleared at any time.
 #[derive(Clone, Default)]
 pub struct Window {
@@ -22,6 +26,8 @@ pub struct Window {
     covered: BTreeMap<Origin, (u64, u64)>,
     effects: usize,
     cleared_at: Moment,
+    /// The most entries of the log that one entry has needed since that time.
+    needed: u64,
 }
 
 impl Window {
@@ -43,6 +49,27 @@ impl Window {
             (to + 1..=last).rev().map_while(|number| get(origin, number)).for_each(|entry| self.add(entry));
         }
         has_any
+    }
+
+    /// Covers the entries of a long partition in steps. Returns true if `cover` has little left to add.
+    pub fn prepare<'a>(
+        &mut self,
+        (seen, floor): (&Vector, &Vector),
+        applied: &Vector,
+        get: impl Fn(Origin, u64) -> Option<&'a Entry>,
+    ) -> bool {
+        let (end, mut needed) = (self.effects + STEP_EFFECTS, 0);
+        for (origin, last) in applied.iter() {
+            let lowest = seen.get(origin).max(floor.get(origin));
+            needed += last.saturating_sub(lowest);
+            let mut below = self.covered.get(&origin).map_or(last, |(from, _)| from - 1);
+            while below.min(last) > lowest + STEP_ENTRIES && self.effects < end {
+                below = below.min(last) - STEP_ENTRIES;
+                self.cover(&Vector::of(origin, below), &Vector::of(origin, last), &get);
+            }
+        }
+        self.needed = self.needed.max(needed);
+        self.effects < end
     }
 
     fn add(&mut self, entry: &Entry) {
@@ -103,11 +130,14 @@ impl Window {
         self.flushed(update) < entry.stamp() && self.keys.get(&update.key[..]).is_some_and(counts)
     }
 
-    /// Forgets the histories from time to time. Building them again takes a small part of that time.
+    /// Forgets the histories from time to time, unless they are many and most of them would be built again.
     pub fn clear_if_old(&mut self, now: Moment) {
         if now.since(self.cleared_at).as_micros() > 500_000.max(5 * self.effects as u128) {
-            self.clear();
-            self.cleared_at = now;
+            let covered: u64 = self.covered.values().map(|(from, to)| to + 1 - from).sum();
+            if self.effects < STEP_EFFECTS || 2 * self.needed < covered {
+                self.clear();
+            }
+            (self.cleared_at, self.needed) = (now, 0);
         }
     }
 
@@ -115,5 +145,31 @@ impl Window {
         self.keys.clear();
         self.keys.shrink_to(1 << 16);
         (self.covered, self.flushed, self.effects) = Default::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::effect::Head;
+
+    #[test]
+    fn a_long_partition_is_indexed_in_steps_and_once() {
+        let mut effects = Vec::new();
+        (0..100).for_each(|_| Head::of(Kind::Overwrite).write_words(&[b"SET", b"k", b"v"], &mut effects));
+        let (origin, none, effects) = (Origin(1), Vector::default(), effects.into());
+        let entry = Entry { origin, number: 1, micros: 1, shard: 0, seen: none.clone(), decision: None, effects };
+        let (mut window, applied, mut now) = (Window::default(), Vector::of(origin, 1000), Moment::default());
+        let mut steps = |window: &mut Window, seen: &Vector| {
+            let steps = (0..).position(|_| window.prepare((seen, &none), &applied, |_, _| Some(&entry)));
+            now = now + Duration::from_secs(10);
+            window.clear_if_old(now);
+            steps
+        };
+        assert_eq!([0, 1].map(|_| steps(&mut window, &none)), [Some(4), Some(0)]);
+        steps(&mut window, &Vector::of(origin, 990));
+        assert_eq!(window.effects, 0);
     }
 }

@@ -58,7 +58,10 @@ impl Replica {
                     self.dirty.mark_for_rebuild(&effect.key, cx.now);
                 }
             } else if self.lacks_effects_of(&entry) {
-                if self.waits_for_copy(&entry, flight, cx) || self.awaits_keys(&entry, flight, cx) {
+                if !self.prepare_window(&entry, flight)
+                    || self.waits_for_copy(&entry, flight, cx)
+                    || self.awaits_keys(&entry, flight, cx)
+                {
                     break;
                 }
                 flight.batch.reserve(entry.effects.len(), 0);
@@ -163,6 +166,15 @@ impl Replica {
         if !elements.is_empty() {
             self.plan_element_images(entry, &elements, &reached, flight, cx);
         }
+    }
+
+    /// Returns false if the entry must wait for a further step, in which the window takes the writes of a long partition.
+    #[inline]
+    fn prepare_window(&mut self, entry: &Entry, flight: &Flight) -> bool {
+        let Replica { window, store, .. } = self;
+        window.prepare((&entry.seen, store.floor()), &flight.applied, |origin, number| {
+            store.get(origin, number).map(|one| &**one)
+        })
     }
 
     /// Adds the applied entries that this one has not seen to the window. Returns false if there are none.
