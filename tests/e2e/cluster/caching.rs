@@ -73,10 +73,8 @@ fn keys() -> impl Iterator<Item = String> + Clone {
 
 /// Clients of all nodes cache counters while others write them. A lost invalidation leaves an old value in a cache.
 fn caches_follow_writes(cluster: &Cluster) {
-    // A node gets no reports of changes until it is ready.
-    until("every node is ready", || {
-        cluster.members.iter().all(|member| member.node.http("GET", "/readyz", "").0 == 200)
-    });
+    // In its first three seconds a node may pause to compare its keys with another replica, and gets no reports meanwhile.
+    until("every node has settled", || cluster.members.iter().all(|member| member.node.stat("uptime") > 4));
     let (nodes, is_stopped) = (cluster.members.len(), AtomicBool::new(false));
     let mut caching: Vec<_> =
         (0..2 * nodes).map(|at| Caching::new(cluster.client(at / 2), ["", "bcast"][at % 2])).collect();
