@@ -41,11 +41,7 @@ fn only_the_oldest_version_dumps_a_large_result() {
         [Version::OLDEST, Version::NEWEST].into_iter().flat_map(|one| [(one, false), (one, true)])
     {
         let mut world = World::new(fastrand::Rng::with_seed(1), &[3, 1]);
-        for at in 0..4 {
-            world.nodes[at].version_max = Some(version_max);
-            world.kill(at, true);
-            world.start(at);
-        }
+        world.restart_all(|node| node.version_max = Some(version_max));
         world.run(4000);
         ask(&mut world, 0, 0, "SADD s0 a b;PEXPIRE s0 600000;SADD s2 b c;ZADD z0 1 a;SET b0 x");
         for line in COMMANDS {

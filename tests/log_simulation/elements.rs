@@ -86,11 +86,7 @@ fn an_image_of_a_field_never_creates_a_key_that_has_expired_or_was_deleted() {
 fn a_restart_and_the_oldest_version_fall_back_to_an_image_of_the_key() {
     for version_max in [Version::OLDEST, Version::NEWEST] {
         let mut world = World::new(fastrand::Rng::with_seed(1), &[1, 1]);
-        for at in 0..2 {
-            world.nodes[at].version_max = Some(version_max);
-            world.kill(at, true);
-            world.start(at);
-        }
+        world.restart_all(|node| node.version_max = Some(version_max));
         world.run(4000);
         write_concurrently(&mut world, ["ZADD k NX 1 m", "ZADD k NX 2 m"]);
         world.run(100);

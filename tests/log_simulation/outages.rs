@@ -15,10 +15,7 @@ const LARGE_DISK: u64 = 1000;
 fn start(racks: &[usize], disk_factor: u64) -> World {
     let mut world = World::new(fastrand::Rng::with_seed(1), racks);
     (world.bytes_max, world.disk_factor, world.jitter) = (LIMIT, disk_factor, 1);
-    for at in 0..world.nodes.len() {
-        world.kill(at, true);
-        world.start(at);
-    }
+    world.restart_all(|_| {});
     world.run(5000);
     assert!(world.is_settled(true));
     world

@@ -231,6 +231,16 @@ impl World {
         self.nodes[at].worker.iter_mut().for_each(|worker| worker.send(client, bytes, moment));
     }
 
+    /// Restarts the nodes in turn, so that they use the present settings. `change` prepares each one before its stop.
+    #[cfg(test)]
+    pub fn restart_all(&mut self, change: impl Fn(&mut Node)) {
+        for at in 0..self.nodes.len() {
+            change(&mut self.nodes[at]);
+            self.kill(at, true);
+            self.start(at);
+        }
+    }
+
     pub fn run(&mut self, millis: u64) {
         let end = self.now + millis;
         while self.now < end {

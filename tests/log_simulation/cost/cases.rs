@@ -10,10 +10,7 @@ use crate::world::World;
 fn start(racks: &[usize]) -> World {
     let mut world = World::new(fastrand::Rng::with_seed(1), racks);
     world.bytes_max = 64 << 20;
-    for at in 0..world.nodes.len() {
-        world.kill(at, true);
-        world.start(at);
-    }
+    world.restart_all(|_| {});
     world.run(7000);
     assert!(world.is_settled(true));
     world
