@@ -137,6 +137,55 @@ fn a_node_gets_its_keys_back_if_its_clock_is_corrected_while_it_is_down() {
 }
 
 #[test]
+fn one_of_two_replicas_gets_its_keys_back_when_its_clock_is_set_back() {
+    let mut world = cluster(&[2], false);
+    assert_eq!(ask(&mut world, 0, 0, "SET session kept EX 600"), "+OK\r\n");
+    world.nodes[1].jump = YEAR;
+    world.run(2000);
+    assert_eq!(values(&mut world, "session"), ["kept", ""]);
+    world.nodes[1].jump = 0;
+    assert_eq!(keys(&mut world), ["session"]);
+}
+
+#[test]
+fn a_rebuild_does_not_take_over_what_a_wrong_clock_has_expired() {
+    for (ahead, is_third_down) in [(0, false), (1, false), (0, true), (1, true)] {
+        let mut world = cluster(&[3], false);
+        assert_eq!(ask(&mut world, 0, 0, "SET session kept EX 600"), "+OK\r\n");
+        world.nodes[ahead].jump = YEAR;
+        world.run(5000);
+        let millis = world.wall_millis(ahead);
+        assert!(world.nodes[ahead].datastore.keys(millis).is_empty());
+        world.kill(2, false);
+        world.empty_datastore(2);
+        if is_third_down {
+            world.kill(1 - ahead, true);
+        }
+        world.start(2);
+        world.run(5000);
+        world.nodes[ahead].jump = 0;
+        world.run(2000);
+        world.start(1 - ahead);
+        assert_eq!(keys(&mut world), ["session"], "{ahead} {is_third_down}");
+    }
+}
+
+#[test]
+fn a_counter_that_has_expired_at_its_origin_begins_anew_where_the_clock_is_slower() {
+    let mut world = cluster(&[3], false);
+    world.nodes[0].skew = 900;
+    world.run(1000);
+    assert_eq!(ask(&mut world, 0, 0, "INCRBY k 1;PEXPIRE k 300"), ":1\r\n:1\r\n");
+    world.send(0, 0, &words("INCRBY k 2"));
+    while replies(&mut world, 0).is_empty() {
+        world.step();
+    }
+    world.nodes[0].datastore_paused_until = world.now + 3000;
+    world.run(300);
+    assert_eq!(values(&mut world, "k"), ["2"; 3]);
+}
+
+#[test]
 fn a_node_with_a_wrong_clock_serves_nothing_while_the_other_racks_are_down() {
     let mut world = cluster(&[3], false);
     assert_eq!(ask(&mut world, 0, 0, "SET lock first EX 600"), "+OK\r\n");

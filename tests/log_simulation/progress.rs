@@ -15,6 +15,7 @@
 //! | more than one link of the scope is dead, or one while a node is broken | the same |
 //! | the ring changes while a node of the scope is broken, or changes twice | the same |
 //! | a node is broken, and the key may have expired before its extension | the same |
+//! | the logs are small, the cluster has not begun to reduce them, and the client's node reaches no majority of all nodes | the same |
 //!
 //! A node that has lost state is sound again when the cluster has had no fault for a while. If several nodes have lost state, one
 //! of their datastores may have writes that no log has, and then all other replicas are rebuilt from it. A change of the ring ends
@@ -256,10 +257,12 @@ impl Timeline {
     /// Returns true if the replica of a node's rack may not have served it at some time of this period.
     pub fn may_fail_over(&self, node: usize, from: u64, to: u64) -> bool {
         let (rack, datacenter) = (group_of(&self.racks, node), group_of(&self.datacenters, node));
-        self.between(from.saturating_sub(SILENCE_NOTICED), to).iter().any(|period| {
-            // A replica that is cut off may have void decisions, or has to catch up.
+        let periods = self.between(from.saturating_sub(SILENCE_NOTICED), to);
+        // A replica that is cut off may have void decisions. One that was alone has to catch up.
+        let is_impaired = |period: &Period| {
             (period.broken() | period.struck | period.cut_within(datacenter)) & rack != 0 || period.health.changes > 0
-        })
+        };
+        periods.iter().any(is_impaired) || periods.windows(2).any(|two| two[0].alone() & !two[1].alone() & rack != 0)
     }
 
     /// Returns true if a reply has succeeded in time, or the schedule explains why it has not.
@@ -287,6 +290,20 @@ impl Timeline {
                 let is_any_broken = period.broken() != 0 || !period.cuts.is_empty();
                 !is_local && self.prevents(period, attempt, scope) || may_await_copy && is_any_broken
             })
+    }
+
+    /// Returns true if a minority may have refused a write because of a full log. A log of the oldest version cannot be reduced,
+    /// and a new cluster has that version until all its nodes have been up together.
+    pub fn may_have_full_log(&self, attempt: &Attempt) -> bool {
+        let earlier = self.between(0, attempt.began);
+        let is_upgraded =
+            earlier.windows(2).any(|two| two[0].is_calm() && two[1].from - two[0].from >= SILENCE_NOTICED);
+        let is_minority = |period: &Period| {
+            let working = nodes_of(period.health.members & !period.broken() & !period.alone());
+            2 * working.filter(|node| !period.is_dead(attempt.node, *node)).count()
+                <= period.health.members.count_ones() as usize
+        };
+        !is_upgraded && self.between(attempt.began, attempt.ended).iter().any(is_minority)
     }
 
     /// Returns true if a request cannot count on being served during this period.

@@ -63,6 +63,22 @@ fn a_flushed_datastore_gets_its_keys_back() {
 }
 
 #[test]
+fn a_flushed_leader_grants_no_lock_again_at_dc_one() {
+    let case = || {
+        let mut world = cluster(&[3], false);
+        write(&mut world, "lock", 40, "");
+        world.run(1500);
+        let leader = world.leader().unwrap();
+        world.flush_datastore(leader, Some(0));
+        let reply = ask(&mut world, leader, 1, "SET lock0 other NX");
+        world.run(4000);
+        (reply, crate::histories::values(&mut world, "lock0").concat())
+    };
+    let [right, wrong] = with_and_without(Rule::OutsideFlush, case);
+    assert_eq!((&right.0[..], &right.1[..], &wrong.0[..]), ("$-1\r\n", "111", "+OK\r\n"));
+}
+
+#[test]
 fn a_flushed_datastore_is_no_source_even_in_the_first_moment() {
     for flushed in 0..3 {
         let mut world = cluster(&[3], false);

@@ -6,6 +6,7 @@ use std::fmt;
 use crate::cost;
 use crate::datastore::texts;
 use crate::faults::Fault;
+use crate::features::Feature;
 use crate::host::Restored;
 use crate::known::{self, Evidence, KNOWN, Known};
 use crate::model::{self, Level, Outcome, Request, Rules, Type, has_short_deadline};
@@ -196,7 +197,8 @@ fn judge_attempt(attempt: &Attempt, run: &Run, verdict: &mut Verdict) {
     verdict.counts.requests += 1;
     verdict.counts.errors += usize::from(attempt.error.is_some());
     let key = run.workload.as_ref().zip(attempt.key).map(|(workload, key)| &workload.keys[key]);
-    if !run.timeline.explains(attempt, key.is_some_and(|key| may_be_extended_late(&key.history))) {
+    let may_be_full = || run.features.has(Feature::Overflow) && run.timeline.may_have_full_log(attempt);
+    if !run.timeline.explains(attempt, key.is_some_and(|key| may_be_extended_late(&key.history))) && !may_be_full() {
         let Attempt { node, level, began, ended, .. } = attempt;
         let request = key.and_then(|key| key.history.iter().find(|one| one.began == *began && one.node == *node));
         let text = format!(

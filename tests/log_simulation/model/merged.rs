@@ -53,6 +53,8 @@ struct State {
     follows_expiry: bool,
     /// The request that has removed the last element, and the deadline that the key had then.
     emptied: Option<(usize, Deadline)>,
+    /// The request that has deleted the key, while there is none.
+    deleter: Option<usize>,
 }
 
 struct Model<'a> {
@@ -319,6 +321,7 @@ impl<'a> Model<'a> {
     fn results(&self, step: &Step<'_>, done: u64, state: &State) -> Vec<State> {
         let is_emptied = done & step.unseen_removals != 0 && !state.follows_expiry;
         let may_be_skipped = state.key.deadline.is_some() || is_emptied && done & step.may_be_replaced_by != 0;
+        let deleter = state.deleter.filter(|deleter| *deleter != step.request && !self.sees(*deleter, step.request));
         let (kind, update) = match step.change {
             Change::Overwrite(..) => return vec![state.ended(false).changed(step.change, step.request)],
             // The stamps alone order deadlines. A replica that has the later one first never applies this one, also if that
@@ -328,6 +331,12 @@ impl<'a> Model<'a> {
             }
             Change::Deadline(_) if step.may_be_replaced_by != 0 && may_be_skipped => {
                 return vec![state.clone().changed(step.change, step.request), state.clone()];
+            }
+            // A deadline stays against an earlier deletion, for the updates that have not seen that either.
+            Change::Deadline(Some(millis)) if deleter.is_some() => {
+                let emptied = deleter.zip(Some(Deadline { source: step.request, millis: *millis }));
+                let next = state.clone().changed(step.change, step.request);
+                return vec![State { emptied, ..next.clone() }, next];
             }
             // A late extension restores the expired key.
             Change::Deadline(_) => return vec![state.clone().changed(step.change, step.request)],
@@ -394,6 +403,7 @@ impl State {
             past: self.past | self.present,
             follows_expiry: by_expiry,
             emptied: None,
+            deleter: None,
         }
     }
 
@@ -402,8 +412,12 @@ impl State {
         self.key.apply(change, request);
         self.present |= 1 << request;
         match self.key.value {
-            None => State { emptied: emptied.filter(|_| matches!(change, Change::Update(..))), ..self.ended(false) },
-            Some(_) => State { emptied: None, ..self },
+            None => State {
+                emptied: emptied.filter(|_| matches!(change, Change::Update(..))),
+                deleter: if let Change::Overwrite(..) = change { Some(request) } else { self.deleter },
+                ..self.ended(false)
+            },
+            Some(_) => State { emptied: None, deleter: None, ..self },
         }
     }
 }

@@ -204,3 +204,12 @@ fn a_deadline_that_may_be_the_earlier_one_can_end_with_a_concurrent_removal_of_t
     check(Conflicts, &lines("1 one 8 12 SADD a; PEXPIRE 600000 -> 1; 1"), &["Set a c", "Set a c @800012"], &["Set c"]);
     check(Conflicts, &lines("1 one 16 18 SADD a; PEXPIRE 600000 -> 1; 1"), &["Set a c @600017"], &["Set a c @800012"]);
 }
+
+#[test]
+fn a_deadline_stays_against_an_earlier_deletion_that_it_has_not_seen() {
+    let lines = |level: &'static str| {
+        ["1 quorum 0 5 SADD a -> 1", level, "1 quorum 20 25 PEXPIRE 600000 -> 1", "1 quorum 30 35 SADD b -> 1"]
+    };
+    check(Conflicts, &lines("11 quorum 10 15 DEL -> 0"), &["Set b", "Set b @600022"], &["Set a b @600022"]);
+    check(Conflicts, &lines("2 quorum 10 15 DEL -> 1"), &["Set b"], &["Set b @600022"]);
+}

@@ -74,6 +74,9 @@ pub struct Clocks {
     datastore_ahead: i64,
     /// A majority of the replicas has no earlier clock than the first sample, and one has no later clock than the second.
     majority: Option<(Sample, Sample)>,
+    /// At least half of the replicas have no later clock than this sample. One half cannot tell whether it is ahead or the other
+    /// one is behind, but it can when its own clock is set back.
+    half: Option<Sample>,
     verdict: Verdict,
     /// When the clock has jumped, unless samples have judged it since.
     jumped_at: Option<Moment>,
@@ -101,9 +104,10 @@ impl Clocks {
             self.jumped_at = Some(now);
         }
         let has_changed = self.judge();
-        if self.verdict == Verdict::Ahead {
+        let leads_half = self.half.is_some_and(|half| self.own.saturating_sub(half.high) > WRONG_MICROS);
+        if self.verdict == Verdict::Ahead || leads_half && Rule::WrongClock.holds() {
             self.see_ahead_until(wall_micros / 1_000_000);
-        } else if self.majority.is_some() && !self.was_ahead(wall_micros) {
+        } else if self.half.is_some() && !self.was_ahead(wall_micros) {
             // The other clocks have followed, or the time has.
             self.ahead_until = 0;
         }
@@ -147,6 +151,7 @@ impl Clocks {
         samples.sort_by_key(|sample| sample.low);
         let minority = members.replicas().count() / 2;
         self.majority = samples.iter().rev().nth(minority).copied().zip(samples.get(minority).copied());
+        self.half = samples.get(members.replicas().count().saturating_sub(1) / 2).copied();
         self.judge();
         if self.majority.is_some() || self.is_confirmed(members) {
             self.jumped_at = None;

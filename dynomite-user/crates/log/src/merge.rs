@@ -151,6 +151,8 @@ pub struct Merged {
     pub differing: Vec<Element>,
     /// Only the encoding of a sparse HyperLogLog does.
     pub may_differ_in_encoding: bool,
+    /// The update is left out, because the life that it has found has ended.
+    pub is_over: bool,
     /// The key has expired here too early.
     pub lacks: bool,
     /// The effect is skipped, but has begun a life without a deadline at its origin. So the key needs a probe all the same.
@@ -248,8 +250,7 @@ impl History {
             return merged;
         }
         if self.lives.is_over(entry, &effect, now) {
-            merged.differs = true;
-            return merged;
+            return Merged { differs: true, is_over: true, ..merged };
         }
         merged.lacks = self.lives.has_missed(&effect, now);
         if let Some(deadline) = self.lives.stale_deadline(entry, &effect, now) {

@@ -16,7 +16,7 @@
 //! | file | job |
 //! |---|---|
 //! | `batches`, `flight`, `session`, `pace`, `limits` | plans a batch, and handles its replies; chooses its time and its size |
-//! | `apply`, `insertions`, `lives`, `steps` | the commands for entries of other replicas, and their replies |
+//! | `apply`, `restores`, `insertions`, `lives`, `steps` | the commands for entries and images of other replicas, and their replies |
 //! | `execute`, `scripts`, `libraries`, `markers` | the other parts of a batch: calls, and the marker |
 //! | `held`, `void` | replies that wait for a majority, and decisions that never get one |
 //! | `streams`, `delivery`, `truncation` | receives entries, and drops them |
@@ -66,6 +66,7 @@ mod rebuild;
 mod recovery;
 mod reduction;
 mod replay;
+mod restores;
 mod retirement;
 mod samples;
 mod scripts;

@@ -156,9 +156,11 @@ impl Lives {
         let unseen = self.unseen(entry).and_then(|last| last.deadline);
         let later = unseen.filter(|deadline| entry.millis() < *deadline && Rule::Life.holds());
         let is_extended = |deadline: u64| self.extended_at.is_some_and(|at| at <= deadline);
-        let mut deadlines = found(effect).or_else(own).into_iter().chain(later);
+        let has_ended = |deadline: u64| self.is_reborn(deadline, now);
+        // No applied effect has replaced the last deadline.
         effect.head.kind != Kind::Deadline
-            && deadlines.any(|deadline| self.is_reborn(deadline, now) && !is_extended(deadline))
+            && (found(effect).or_else(own).is_some_and(|deadline| has_ended(deadline) && !is_extended(deadline))
+                || later.is_some_and(has_ended))
     }
 
     /// Returns the deadline that an effect sets, if it is that of an earlier life and so must not end the present one.

@@ -1,7 +1,8 @@
 //! The index of the applied effects by key. It is built on demand, so entries without concurrency cost nothing.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
+use bytes::Bytes;
 use dynomite_base::Moment;
 use dynomite_protocol::Database;
 use smallvec::SmallVec;
@@ -18,8 +19,12 @@ const STEP_ENTRIES: u64 = 16;
 /// The histories of the keys of some applied entries. It may be cleared at any time.
 #[derive(Clone, Default)]
 pub struct Window {
-    /// A short key is in the table itself, so a lookup does not read the entry that it came from.
-    keys: HashMap<SmallVec<[u8; 24]>, History>,
+    /// The position of each key's history. A short key is in the table itself, so a lookup does not read the entry that it came
+    /// from. The table has nothing else, because it holds up the writer while it grows.
+    keys: HashMap<SmallVec<[u8; 24]>, usize>,
+    histories: Vec<History>,
+    /// The keys of void decisions. Their histories are built again when an entry needs one of them.
+    spoiled: HashSet<Bytes>,
     /// The last flush of each database.
     flushed: [Stamp; Database::COUNT_MAX as usize],
     /// The first and the last entry of each stream that the histories contain.
@@ -80,7 +85,46 @@ impl Window {
                     self.flushed[usize::from(effect.database.number())] = self.flushed(&effect).max(entry.stamp());
                 }
                 Kind::Message => {}
-                _ => self.keys.entry(SmallVec::from_slice(&effect.key)).or_default().add(entry, &effect),
+                _ => self.history_mut(&effect.key).add(entry, &effect),
+            }
+        }
+    }
+
+    fn history(&self, key: &[u8]) -> Option<&History> {
+        self.keys.get(key).map(|at| &self.histories[*at])
+    }
+
+    fn history_mut(&mut self, key: &[u8]) -> &mut History {
+        let at = *self.keys.entry(SmallVec::from_slice(key)).or_insert(self.histories.len());
+        if at == self.histories.len() {
+            self.histories.push(History::default());
+        }
+        &mut self.histories[at]
+    }
+
+    /// This decision does not count, and another one may take its number. The histories of all other keys stay, because those of
+    /// a long partition take seconds to build.
+    pub fn take_back(&mut self, void: &Entry) {
+        let Some((from, to)) = self.covered.get_mut(&void.origin).filter(|(_, to)| void.number <= *to) else { return };
+        if void.number <= *from || void.effects().any(|effect| effect.head.kind == Kind::Flush) {
+            return self.clear();
+        }
+        *to = void.number - 1;
+        self.spoiled.extend(void.effects().map(|effect| effect.key));
+    }
+
+    /// Mends the histories that void decisions have spoiled, if this entry writes one of their keys.
+    #[inline]
+    pub fn mend_for<'a>(&mut self, entry: &Entry, get: impl Fn(Origin, u64) -> Option<&'a Entry>) {
+        if self.spoiled.is_empty() || !entry.effects().with_sources().any(|one| self.spoiled.contains(&one.key)) {
+            return;
+        }
+        let spoiled = std::mem::take(&mut self.spoiled);
+        spoiled.iter().for_each(|key| *self.history_mut(key) = History::default());
+        for (origin, (from, to)) in self.covered.clone() {
+            for entry in (from..=to).rev().map_while(|number| get(origin, number)) {
+                let own = entry.effects().filter(|effect| effect.has_key() && spoiled.contains(&effect.key));
+                own.for_each(|effect| self.history_mut(&effect.key).add(entry, &effect));
             }
         }
     }
@@ -93,7 +137,7 @@ impl Window {
     pub fn merge(&self, entry: &Entry, effect: Effect, now: u64) -> Merged {
         let flushed = self.flushed(&effect);
         let is_flushed = flushed > entry.stamp() && effect.key != FUNCTIONS;
-        let mut merged = match self.keys.get(&effect.key[..]) {
+        let mut merged = match self.history(&effect.key) {
             Some(history) => history.merge(entry, effect, now),
             None => Merged::unopposed(entry, effect),
         };
@@ -114,20 +158,20 @@ impl Window {
     /// Returns the entry that has last set the deadline of an update's key, if the update has not seen it. The window must cover
     /// that entry, too, since a later change that the update has seen may have replaced the deadline.
     pub fn unseen_deadline(&self, entry: &Entry, update: &Effect) -> Option<(Origin, u64)> {
-        self.keys.get(&update.key[..]).filter(|_| update.may_create())?.lives.unseen_entry(entry)
+        self.history(&update.key).filter(|_| update.may_create())?.lives.unseen_entry(entry)
     }
 
     /// Returns true if an applied effect that this entry has not seen may have written the key of an effect.
     pub fn has_concurrent(&self, entry: &Entry, effect: &Effect) -> bool {
         self.flushed(effect) != Stamp::default()
-            || self.keys.get(&effect.key[..]).is_some_and(|history| history.has_concurrent(entry))
+            || self.history(&effect.key).is_some_and(|history| history.has_concurrent(entry))
     }
 
     /// Returns true if an applied update of one element is a part of the key's value here, and so may be repeated behind an image
     /// of that element. The window must cover the update's entry.
     pub fn still_counts(&self, entry: &Entry, update: &Effect, now: u64) -> bool {
         let counts = |history: &History| history.still_counts(entry.stamp(), update, now);
-        self.flushed(update) < entry.stamp() && self.keys.get(&update.key[..]).is_some_and(counts)
+        self.flushed(update) < entry.stamp() && self.history(&update.key).is_some_and(counts)
     }
 
     /// Forgets the histories from time to time, unless they are many and most of them would be built again.
@@ -144,7 +188,7 @@ impl Window {
     pub fn clear(&mut self) {
         self.keys.clear();
         self.keys.shrink_to(1 << 16);
-        (self.covered, self.flushed, self.effects) = Default::default();
+        (self.histories, self.spoiled, self.covered, self.flushed, self.effects) = Default::default();
     }
 }
 
@@ -154,6 +198,31 @@ mod tests {
 
     use super::*;
     use crate::effect::Head;
+
+    #[test]
+    fn a_void_decision_overwrites_nothing_and_leaves_the_other_histories() {
+        let write = |origin, number, micros, key: &str| {
+            let mut effects = Vec::new();
+            Head::of(Kind::Overwrite).write_words(&[b"SET", key.as_bytes(), b"v"], &mut effects);
+            let (origin, seen, effects) = (Origin(origin), Vector::default(), effects.into());
+            Entry { origin, number, micros, shard: 0, seen, decision: None, effects }
+        };
+        let (mut window, none) = (Window::default(), Vector::default());
+        let mut own = [write(1, 1, 10, "kept"), write(1, 2, 11, "twice"), write(1, 3, 30, "twice")];
+        window.cover(&none, &Vector::of(Origin(1), 3), |_, number| own.get(number as usize - 1));
+        window.take_back(&own[2]);
+        own[2] = write(1, 3, 31, "next");
+        for (micros, key, is_executed) in
+            [(9, "kept", false), (9, "twice", false), (20, "twice", true), (20, "next", false)]
+        {
+            let (late, get) = (write(2, 1, micros, key), |_, number| own.get(number as usize - 1));
+            window.cover(&none, &Vector::of(Origin(1), 3), get);
+            window.mend_for(&late, get);
+            let merged = window.merge(&late, late.effects().next().unwrap(), 0);
+            assert_eq!(merged.effects.len(), usize::from(is_executed), "{key} at {micros}");
+        }
+        assert_eq!(window.effects, 4);
+    }
 
     #[test]
     fn a_long_partition_is_indexed_in_steps_and_once() {

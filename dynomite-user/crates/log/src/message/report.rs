@@ -97,6 +97,8 @@ pub(crate) struct History {
     pub has_stale_keys: bool,
     /// It gets entries or keys from another datacenter, and needs further ones.
     pub is_fed_from_afar: bool,
+    /// Its clock has been ahead, so its datastore may lack the keys that expire up to this second. 0 stands for no such time.
+    pub ahead_until: u64,
 }
 
 /// The files from which a replica has started.

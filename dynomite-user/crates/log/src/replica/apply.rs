@@ -11,13 +11,13 @@ use dynomite_protocol::resp::{encode, learned};
 
 use super::Replica;
 use super::flight::Flight;
+use super::restores::Copy;
 use super::steps::Step;
 use crate::context::Context;
-use crate::dirty::DirtyKey;
 use crate::effect::streams::reads_next_entries;
 use crate::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED};
 use crate::entry::Entry;
-use crate::merge::{Ending, History, Merged, Setting};
+use crate::merge::{Ending, Merged, Setting};
 use crate::message::Trouble;
 use crate::position::Vector;
 use crate::reduced::{Dropped, Verdict};
@@ -29,18 +29,8 @@ const COMMANDS_MAX: usize = 4096;
 const BYTES_MAX: usize = 4 << 20;
 /// A subscriber gets no message that was published longer ago.
 const MESSAGE_AGE_MAX: Duration = Duration::from_secs(10);
-/// A client sets the deadline of a new key within this time.
-const SECOND_COMMAND_MILLIS: u64 = 500;
 /// A deadline that stands for one that a later effect replaces.
 pub const FAR: i64 = 9_000_000_000_000;
-
-/// The value of a key at another replica.
-pub struct Copy {
-    pub restore: Effect,
-    pub deadline: Option<u64>,
-    pub trouble: Option<Trouble>,
-    pub extended_to: u64,
-}
 
 pub type Applied = Vec<(Arc<Entry>, Effect)>;
 
@@ -147,15 +137,21 @@ impl Replica {
                         self.plan_sources((entry, is_concurrent), &sources, &mut merged, flight, cx);
                     }
                     self.plan_merged(&key, &[merged], flight, cx);
+                    if is_complete && is_creation && entry.millis() > cx.wall_micros / 1000 {
+                        flight.steps.push(Step::Begun(key.clone(), entry.seen.clone()));
+                    }
                     let others = sources.iter().filter(|source| source.key != key);
                     others.for_each(|source| self.end_source((entry, is_concurrent), source, flight, cx));
                     if self.is_first_write_in_scan(&key) && !is_complete && cx.holds(&key) {
                         // The effect may have met a value that the rebuild has not replaced yet.
                         self.dirty.mark_for_rebuild(&key, cx.now);
-                    } else if dropped == Dropped::Unknown && self.has_forgotten_keys() {
-                        self.mark_as_unmerged(&key, entry, cx);
                     } else if dropped == Dropped::Unknown {
-                        flight.steps.push(Step::Raise(key, Trouble::Lacks));
+                        self.on_unmerged(key.clone(), entry, flight, cx);
+                    }
+                    if dropped == Dropped::Unknown && meets_unlogged && kind == Kind::Overwrite {
+                        // The datastore has lost its own writes of the key now, and perhaps later ones that its source has.
+                        self.dirty.mark_for_rebuild(&key, cx.now);
+                        self.dirty.set_examined(&key);
                     }
                 }
             }
@@ -180,7 +176,9 @@ impl Replica {
     /// Adds the applied entries that this one has not seen to the window. Returns false if there are none.
     pub(super) fn cover(&mut self, entry: &Entry, reached: &Vector) -> bool {
         let Replica { window, store, election, .. } = self;
-        window.cover(&entry.seen, reached, |origin, number| election.entry(store, origin, number).map(|entry| &**entry))
+        let get = |origin, number| election.entry(store, origin, number).map(|entry| &**entry);
+        window.mend_for(entry, get);
+        window.cover(&entry.seen, reached, get)
     }
 
     fn merge(&mut self, entry: &Entry, effect: Effect, reached: &Vector, view: &View) -> Merged {
@@ -226,7 +224,7 @@ impl Replica {
     }
 
     /// Adds the commands for a sequence of effects on one key.
-    fn plan_merged(&mut self, key: &Bytes, sequence: &[Merged], flight: &mut Flight, cx: &mut Context) {
+    pub(super) fn plan_merged(&mut self, key: &Bytes, sequence: &[Merged], flight: &mut Flight, cx: &mut Context) {
         cx.watches.touch(key);
         self.dirty.on_effect(key);
         if sequence.iter().any(|merged| merged.lacks) {
@@ -347,103 +345,6 @@ impl Replica {
         }
         by_key
     }
-
-    /// Gives keys the values that another replica had after `taken`, and merges the effects that came later or were concurrent.
-    /// `logged` is the entry of the images, unless they were sent to this replica alone.
-    pub(super) fn plan_restores(
-        &mut self,
-        copies: Vec<Copy>,
-        taken: &Vector,
-        logged: Option<&Entry>,
-        flight: &mut Flight,
-        cx: &mut Context,
-    ) {
-        let reached = self.reached(&flight.applied);
-        let keys: Vec<Bytes> = copies.iter().map(|copy| copy.restore.key.clone()).collect();
-        let missing = self.effects_by_key(taken, &reached, &keys);
-        let mut common = taken.clone();
-        missing.values().flatten().for_each(|(entry, _)| common.meet(&entry.seen));
-        let mut contained = self.effects_by_key(&common, taken, &keys);
-        // As in the window, a deadline needs the effects that are concurrent with it.
-        if contained.values().flatten().any(|(_, effect)| effect.head.deadline.is_some()) {
-            contained.values().flatten().for_each(|(entry, _)| common.meet(&entry.seen));
-            contained = self.effects_by_key(&common, taken, &keys);
-        }
-        for Copy { restore, deadline, trouble, extended_to } in copies {
-            let (key, missing) = (restore.key.clone(), &missing[&restore.key]);
-            let supersedes =
-                |other: &Entry| logged.is_none_or(|own| other.stamp() > own.stamp() && Rule::ImageOrder.holds());
-            if missing.iter().any(|(other, effect)| effect.head.kind == Kind::Image && supersedes(other)) {
-                continue;
-            }
-            if missing.iter().any(|(other, _)| self.meets_dropped(other, &key)) {
-                flight.steps.extend(logged.map(|_| Step::Raise(key, Trouble::Differs)));
-                continue;
-            }
-            // The sender has missed an extension for so long that the key may have expired there: by the deadline that the
-            // extension has found, or by a concurrent one.
-            let misses_extension = |millis: u64| {
-                let mut deadlines = contained[&key].iter().filter_map(|(_, effect)| effect.head.deadline);
-                let has_ended = restore.is_deletion() && deadlines.any(|deadline| deadline <= millis);
-                let has_passed =
-                    |probe: i64| has_ended || u64::try_from(probe).is_ok_and(|deadline| deadline <= millis);
-                missing.iter().any(|(_, effect)| effect.head.kind == Kind::Deadline && has_passed(effect.head.probe))
-            };
-            // This replica has got that extension in time, so it waits for a copy that has it, too.
-            let is_extended_here =
-                self.dirty.get(&key).is_some_and(|own| own.trouble() == Trouble::Lacks && !own.is_absent())
-                    && self.dirty.extended_to(&key) == 0;
-            if is_extended_here
-                && deadline.is_none()
-                && misses_extension(logged.map_or(cx.wall_micros / 1000, Entry::millis))
-            {
-                continue;
-            }
-            // Or the sender may have evicted the key, and have only the updates since then.
-            let is_worse =
-                |own: &Entry| misses_extension(own.millis()) || self.dirty.get(&key).is_some_and(DirtyKey::is_kept);
-            if logged.is_some_and(is_worse) && !self.dirty.is_wanted(&key) {
-                flight.steps.push(Step::Raise(key, Trouble::Differs));
-                continue;
-            }
-            // The client that has created the key may be about to set its deadline, and must not find it expired.
-            let ends_soon = deadline
-                .is_some_and(|end| (1..SECOND_COMMAND_MILLIS).contains(&end.saturating_sub(cx.wall_micros / 1000)));
-            if ends_soon && is_created_without_deadline(missing) {
-                flight.steps.extend(logged.map(|_| Step::Raise(key, Trouble::Differs)));
-                continue;
-            }
-            let mut history = History::default();
-            contained[&key].iter().for_each(|(entry, effect)| history.add(entry, effect));
-            let mut sequence = Vec::new();
-            for (entry, effect) in missing.iter().filter(|(_, effect)| !effect.is_image()) {
-                sequence.push(history.merge(entry, effect.clone(), cx.wall_micros / 1000));
-                history.add(entry, effect);
-            }
-            if sequence.iter().flat_map(|merged| &merged.effects).any(|(one, _)| one.head.kind == Kind::Derived) {
-                // The sources of that effect have changed since, so this replica keeps its value, or asks again.
-                match logged {
-                    Some(_) => flight.steps.push(Step::Raise(key, Trouble::Differs)),
-                    None => self.overtaken.insert(&key, cx.now),
-                }
-                continue;
-            }
-            sequence.retain(|_| Rule::ImageReplay.holds());
-            flight.push_insertions_of(&key);
-            let bare = flight.batch.select_for(&key);
-            flight.batch.push(&restore.command_for_datastore());
-            flight.steps.push(Step::Restored { key: key.clone(), trouble, extended_to });
-            if let Some(deadline) = deadline {
-                let is_extended = is_extended(sequence.iter().flat_map(|merged| &merged.effects));
-                let deadline = if is_extended { FAR.to_string() } else { deadline.to_string() };
-                flight.batch.push_words(&[b"PEXPIREAT", bare, deadline.as_bytes()]);
-                flight.steps.push(Step::Ignored);
-            }
-            self.plan_merged(&key, &sequence, flight, cx);
-            // The copy has undone the images of elements that it lacks.
-            missing.iter().for_each(|(_, effect)| flight.raise_elements(effect));
-        }
-    }
 }
 
 /// Replaces the deadline that is the last word of a command.
@@ -474,16 +375,10 @@ fn is_served(effect: &Effect, view: &View) -> bool {
 
 /// Returns true if one of the next effects changes the deadline of a key that was alive at their origins. The key must not expire
 /// before that effect, although its present deadline may have passed.
-fn is_extended<'a>(next: impl Iterator<Item = &'a (Effect, Option<Ending>)>) -> bool {
+pub fn is_extended<'a>(next: impl Iterator<Item = &'a (Effect, Option<Ending>)>) -> bool {
     let ends = |effect: &&Effect| effect.head.probe == ABSENT || effect.changes_deadline();
     next.map(|(effect, _)| effect)
         .filter(|effect| effect.head.kind != Kind::FieldProbe)
         .find(ends)
         .is_some_and(|effect| effect.head.kind == Kind::Deadline)
-}
-
-/// Returns true if one of these effects has created the key, and no later one has changed its deadline.
-fn is_created_without_deadline(effects: &Applied) -> bool {
-    let mut last = effects.iter().rev().map(|(_, effect)| effect).take_while(|effect| !effect.changes_deadline());
-    last.any(|effect| effect.head.probe == ABSENT && effect.may_create())
 }

@@ -257,6 +257,7 @@ impl Replica {
         } else if flight.has_copies {
             self.identity.invalidate_markers();
         }
+        let has_met_flush = self.has_met_flush(&flight) && cx.has_other_copy();
         self.complete_inquiry(&mut flight, &mut replies, cx);
         for reading in std::mem::take(&mut flight.readings) {
             self.complete_reading(reading, &flight, &mut replies, cx);
@@ -287,7 +288,7 @@ impl Replica {
         if flight.decides() && flight.term != self.election.led_term() {
             self.taint(&effects.into(), cx);
             flight.abandon_jobs(Failure::Unconfirmed, cx);
-        } else if is_mistimed {
+        } else if is_mistimed || has_met_flush {
             flight.entry.into_iter().for_each(|entry| self.make_entry(&flight, entry, Bytes::new(), &[], cx));
             self.taint(&effects.into(), cx);
             flight.return_jobs(Event::Voided, cx);

@@ -8,10 +8,10 @@ use dynomite_base::Moment;
 use dynomite_protocol::resp::encode;
 
 use super::Replica;
-use super::apply::Copy;
 use super::flight::Flight;
 use super::image_rate::image_delay;
 use super::readings::{Dump, PART_KEYS, push_image, read_dump};
+use super::restores::Copy;
 use super::steps::Step;
 use crate::batch::Frames;
 use crate::context::Context;
@@ -37,18 +37,28 @@ const UNAPPLIED_MAX: u64 = 2000;
 const SOURCE_TIME: Duration = Duration::from_secs(4);
 /// The dump of a large key may take so long.
 const DUMP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Clients may wait for the keys of a whole replica, so its question to another datacenter gives way after this time.
+const FAR_PATIENCE: Duration = Duration::from_millis(300);
+
+/// A `Want` that is not answered in full.
+#[derive(Clone, Copy)]
+struct Question {
+    id: u64,
+    to: NodeId,
+    sent_at: Moment,
+    /// Its timeout counts from this time.
+    heard_at: Moment,
+    keys: usize,
+    /// The number and the size of the values that have come.
+    received: (usize, usize),
+}
 
 #[derive(Clone, Default)]
 pub struct Copying {
-    /// The `Want` that is not answered yet: its id and receiver, and when it was sent.
-    asked: Option<(u64, NodeId, Moment)>,
-    /// The `Want` that has given way to it, because its receiver was unable. Its answer still counts.
+    asked: Option<Question>,
+    /// The `Want` that has given way to it, because its receiver was unable or slow. Its answer still counts.
     overtaken: Option<u64>,
-    /// The number of its keys, and the number and the size of the values that have come.
-    expected: usize,
-    received: (usize, usize),
     portion: Portion,
-    asked_at: Moment,
     /// Each answer waits until the datastore has the entries that its images contain.
     answers: VecDeque<(Vec<Image>, Vector, Moment)>,
     /// The time that is added to `ANSWER_TIMEOUT`, because answers have come too late.
@@ -68,7 +78,7 @@ pub struct Copying {
 
 impl Copying {
     pub fn forget_question(&mut self, to: NodeId) {
-        self.has_timed_out &= self.asked.take_if(|(_, asked, _)| *asked == to).is_none();
+        self.has_timed_out &= self.asked.take_if(|asked| asked.to == to).is_none();
     }
 
     pub fn pending(&self) -> impl Iterator<Item = &Vector> {
@@ -86,15 +96,21 @@ impl Copying {
     /// The question with this id has got an answer, which may be a part.
     fn on_answer(&mut self, id: u64, from: NodeId, images: &[Image], now: Moment) {
         let bytes: usize = images.iter().map(|image| image.key.len() + image.dump.as_ref().map_or(0, Bytes::len)).sum();
-        self.received = (self.received.0 + images.len(), self.received.1 + bytes);
         (self.has_timed_out, self.answered) = (false, Some((from, now)));
-        if images.len() == PART_KEYS && self.received.0 < self.expected && self.overtaken != Some(id) {
-            self.asked = Some((id, from, now));
-        } else {
+        let Some(asked) = &mut self.asked else { return self.overtaken = None };
+        (asked.received, asked.heard_at) = ((asked.received.0 + images.len(), asked.received.1 + bytes), now);
+        if images.len() != PART_KEYS || asked.received.0 >= asked.keys || asked.id != id {
+            let Question { received, sent_at, .. } = *asked;
             (self.asked, self.overtaken) = (None, None);
-            self.portion.adapt(self.received.1, now.since(self.asked_at));
-            self.adapt(self.received, self.portion.bytes());
+            self.portion.adapt(received.1, now.since(sent_at));
+            self.adapt(received, self.portion.bytes());
         }
+    }
+
+    /// Another replica has had no such key behind these entries, which is as good as its copy.
+    pub fn on_absence(&mut self, key: &Bytes, taken: &Vector, now: Moment) {
+        let image = Image { key: key.clone(), dump: None, deadline: None, trouble: None, extended_to: 0, ends_with: 0 };
+        self.answers.push_back((vec![image], taken.clone(), now));
     }
 
     /// The datastore has refused a value. Another replica may have it in another format.
@@ -149,12 +165,12 @@ impl Replica {
         if !self.dirty.wants_any() || cx.now < copying.asks_at || !self.phase.follows_log() {
             return;
         }
-        if let Some((.., at)) =
-            copying.asked.as_mut().filter(|(_, to, _)| cx.peers.is_delayed(*to, cx.now) && copying.received.0 > 0)
+        if let Some(asked) =
+            copying.asked.as_mut().filter(|one| cx.peers.is_delayed(one.to, cx.now) && one.received.0 > 0)
         {
-            *at = cx.now;
+            asked.heard_at = cx.now;
         }
-        let is_pending = |(_, to, at): &(u64, NodeId, Moment)| {
+        let is_pending = |Question { to, heard_at: at, .. }: &Question| {
             // A source that dumps a large key reports that it is unable. A rebuild has time, and spares the next source.
             let may_dump = !self.phase.is_whole() && !cx.peers.follows_log(*to, cx.now);
             let limit = if may_dump { DUMP_TIMEOUT } else { ANSWER_TIMEOUT + copying.grace };
@@ -165,9 +181,11 @@ impl Replica {
             (copying.turn, copying.has_timed_out) = (copying.turn + 1, true);
         }
         copying.answers.retain(|(_, _, at)| cx.now.since(*at) < ANSWER_TIMEOUT);
-        // Clients may wait for the keys of a whole replica.
-        let gives_way = |to: NodeId| self.phase.is_whole() && !cx.peers.follows_log(to, cx.now);
-        if copying.asked.is_some_and(|(_, to, _)| !gives_way(to))
+        let is_slow =
+            |one: Question| !cx.is_near(one.to) && one.received.0 == 0 && cx.now.since(one.sent_at) >= FAR_PATIENCE;
+        let gives_way =
+            |one: Question| self.phase.is_whole() && (!cx.peers.follows_log(one.to, cx.now) || is_slow(one));
+        if copying.asked.is_some_and(|asked| !gives_way(asked))
             || !copying.answers.is_empty()
             || self.session.flight().is_some_and(|flight| flight.has_copies)
         {
@@ -188,7 +206,9 @@ impl Replica {
         let mut sources: Vec<(bool, NodeId)> =
             sources.into_iter().map(|id| (!cx.peers.follows_log(id, cx.now) && !has_answered(id), id)).collect();
         sources.sort_by_key(|(is_unable, _)| *is_unable);
-        sources.retain(|(is_unable, id)| copying.asked.is_none_or(|(_, to, _)| !is_unable && to != *id));
+        let is_better =
+            |id: NodeId, than: NodeId| id != than && (cx.is_near(id) || !cx.peers.follows_log(than, cx.now));
+        sources.retain(|(is_unable, id)| copying.asked.is_none_or(|asked| !is_unable && is_better(*id, asked.to)));
         copying.asks_at = cx.now + IMAGE_PERIOD;
         let rate = (cx.settings.keys_per_second / cx.copiers.max(1)).max(1);
         let has_forerunner = cx.has_forerunner();
@@ -204,9 +224,9 @@ impl Replica {
             let keys: Vec<Bytes> = wanted.map(|(key, _)| key.clone()).take(count).collect();
             if !keys.is_empty() {
                 let id = cx.random.u64(..);
-                copying.overtaken = copying.asked.replace((id, source, cx.now)).map(|(id, ..)| id);
-                (copying.expected, copying.received) = (keys.len(), (0, 0));
-                copying.asked_at = cx.now;
+                let asked =
+                    Question { id, to: source, sent_at: cx.now, heard_at: cx.now, keys: keys.len(), received: (0, 0) };
+                copying.overtaken = copying.asked.replace(asked).map(|earlier| earlier.id);
                 copying.asks_at = cx.now + Duration::from_secs(1) * keys.len() as u32 / rate;
                 return cx.send(source, Message::Want { id, keys, after: self.applied.clone() });
             }
@@ -214,7 +234,7 @@ impl Replica {
     }
 
     pub(super) fn on_images(&mut self, from: NodeId, id: u64, mut images: Vec<Image>, taken: Vector, cx: &mut Context) {
-        if self.copying.overtaken != Some(id) && self.copying.asked.is_none_or(|(asked, ..)| asked != id) {
+        if self.copying.overtaken != Some(id) && self.copying.asked.is_none_or(|asked| asked.id != id) {
             // The answer to a withdrawn question does not show that its sender is slow.
             if self.copying.has_timed_out {
                 self.copying.grace = (2 * self.copying.grace + ANSWER_TIMEOUT).min(DUMP_TIMEOUT);

@@ -220,7 +220,7 @@ impl Replica {
         }
         flight.has_writes |= call.has_writes && flight.write_error.is_none();
         flight.batch.select(call.database());
-        if self.plan_size(call.database(), flight, cx) {
+        if self.plan_size(&call, flight, cx) {
             requests.push(Planned::Ignored(1));
         }
         if call.has_scripts && flight.write_error.is_none() && flight.scripts.replace(call.database()).is_none() {

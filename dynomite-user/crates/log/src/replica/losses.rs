@@ -89,12 +89,16 @@ impl Replica {
         if !cx.clocks.was_ahead(cx.wall_micros) || !self.phase.is_whole() {
             return;
         }
-        let needs_keys =
-            |id| cx.peers.report(id, cx.now).is_some_and(|one| matches!(one.content, Content::Partial { .. }));
-        if cx.sources().any(|(member, _)| cx.clocks.is_right(member.id)) {
+        let needs_keys = |id| {
+            cx.peers.report(id, cx.now).is_some_and(|one| {
+                let was_ahead = one.history.ahead_until > 0 && cx.clocks.is_right(id);
+                was_ahead || matches!(one.content, Content::Partial { .. })
+            })
+        };
+        if cx.sources().any(|(member, report)| cx.clocks.is_right(member.id) && report.history.ahead_until == 0) {
             self.lose_wholeness("its clock was ahead, so its datastore has expired keys too early", cx);
         } else if cx.others().all(|member| needs_keys(member.id)) {
-            self.report_loss(1, "the only complete datastore has expired keys too early while its clock was ahead", cx);
+            self.report_loss(1, "each complete datastore lacks keys that a wrong clock has expired too early", cx);
         } else {
             return;
         }

@@ -1,8 +1,9 @@
 //! Notices that another client has flushed the datastore, before a decision is made from the emptied database.
 //!
-//! `INFO commandstats` counts the flushes, but costs too much for each batch. So a deciding batch reads DBSIZE before its calls.
+//! `INFO commandstats` counts the flushes, but costs too much for each batch. So a batch reads DBSIZE before decisions,
+//! and before the writes at `dc_one` that choose something, such as the next holder of a lock.
 //! If that has fallen under half, the replies wait for such an INFO. Deletions, expiry and eviction thus cost one round trip, and
-//! only a flush makes the decision void. The count does not say which database was flushed, so `audit` compares each one.
+//! only a flush makes the batch void. The count does not say which database was flushed, so `audit` compares each one.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +14,7 @@ use dynomite_protocol::{Database, Databases};
 use super::Replica;
 use super::flight::Flight;
 use crate::batch::{Frames, Progress};
+use crate::call::Call;
 use crate::context::Context;
 use crate::effect::integer;
 use crate::entry::Term;
@@ -158,7 +160,7 @@ impl OutsideFlushes {
             return false;
         }
         // The sizes of a follower are up to a second old.
-        let mut asks = std::mem::replace(&mut self.term, flight.term) != flight.term;
+        let mut asks = flight.term.is_some() && std::mem::replace(&mut self.term, flight.term) != flight.term;
         for (database, at, keys) in &mut check.sizes {
             let before = self.sizes[usize::from(*database)];
             *keys = Frames(replies).nth(*at).and_then(integer).and_then(|keys| u64::try_from(keys).ok());
@@ -178,9 +180,10 @@ impl OutsideFlushes {
 }
 
 impl Replica {
-    /// Adds DBSIZE before a decision's first call in this database, which is selected. Returns true if it has.
-    pub(super) fn plan_size(&self, database: Database, flight: &mut Flight, view: &View) -> bool {
-        let is_due = flight.decides()
+    /// Adds DBSIZE before the first call that needs it in its database, which is selected. Returns true if it has.
+    pub(super) fn plan_size(&self, call: &Call, flight: &mut Flight, view: &View) -> bool {
+        let database = call.database();
+        let is_due = (flight.decides() || call.needs_leader)
             && flight.flush_check.sizes.iter().all(|(known, ..)| *known != database.number())
             && self.audit.flushes.expected.is_some()
             && self.is_audited(view)
@@ -192,7 +195,7 @@ impl Replica {
         is_due
     }
 
-    /// Returns true if the decision of this batch may have met a flushed database. Call it before the batch's INFO is read.
+    /// Returns true if the calls of this batch may have met a flushed database. Call it before the batch's INFO is read.
     pub(super) fn has_met_flush(&self, flight: &Flight) -> bool {
         self.audit.flushes.is_unexpected(flight.flush_check.counted.flatten(), flight.flush_check.own)
     }

@@ -139,6 +139,11 @@ impl Replica {
             return;
         }
         let Some(rebuild) = self.phase.rebuild_mut() else { return self.find_source(cx) };
+        // A datastore whose clock is ahead lists too few keys. This one then lacks them too, until a better source is there.
+        if let RebuildStep::TheirKeys { source, .. } = rebuild.step {
+            let ahead_until = cx.peers.last_report(source).map_or(0, |report| report.history.ahead_until);
+            cx.view.clocks.see_ahead_until(ahead_until);
+        }
         let is_source = |id| cx.peers.report(id, cx.now).is_some_and(|report| report.content == Content::Whole);
         match &mut rebuild.step {
             RebuildStep::TheirKeys { source, .. } if !is_source(*source) => self.restart_rebuild(),

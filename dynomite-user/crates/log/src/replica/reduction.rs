@@ -220,14 +220,17 @@ impl Replica {
         self.mark_with_stamp(key, entry, 0, cx);
     }
 
-    /// Returns true if the writes of a key are repaired as a stale key, when they meet writes that the log has forgotten.
+    /// Returns true if the log has forgotten keys in a long outage. Millions of writes may meet them, so their keys wait as stale ones.
     pub(super) fn has_forgotten_keys(&self) -> bool {
         self.reduced.is_active() && self.phase.is_whole()
     }
 
     /// The datastore gets this entry's write on top of forgotten ones. A replica that has kept its keys has the right value.
-    pub(super) fn mark_as_unmerged(&mut self, key: &[u8], entry: &Entry, cx: &mut Context) {
-        self.mark_with_stamp(key, entry, entry.micros, cx);
+    pub(super) fn on_unmerged(&mut self, key: Bytes, entry: &Entry, flight: &mut Flight, cx: &mut Context) {
+        match self.has_forgotten_keys() {
+            true => self.mark_with_stamp(&key, entry, entry.micros, cx),
+            false => flight.steps.push(Step::Raise(key, Trouble::Lacks)),
+        }
     }
 
     fn mark_with_stamp(&mut self, key: &[u8], entry: &Entry, ends_with: u64, cx: &mut Context) {

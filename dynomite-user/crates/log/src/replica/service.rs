@@ -151,6 +151,7 @@ impl Replica {
                 is_listing: self.bridge.is_listing(),
                 has_stale_keys: !self.dirty.stale().is_empty() || self.bridge.due_flush().is_some(),
                 is_fed_from_afar: self.streams.is_fed_from_afar(view.now) && self.needs_more(),
+                ahead_until: view.clocks.ahead_until(),
             },
         }
     }

@@ -104,8 +104,9 @@ impl Replica {
         let is_usable = |report: &ReplicaReport| {
             report.applied.includes(self.store.floor()) && logged.includes(&report.floor) && logged.includes(&available)
         };
-        let source =
-            cx.sources().find(|(_, report)| is_usable(report)).map(|(one, report)| (one.id, report.applied.clone()));
+        let usable = cx.sources().filter(|(_, report)| is_usable(report));
+        let source = usable.min_by_key(|(_, report)| report.history.ahead_until);
+        let source = source.map(|(one, report)| (one.id, report.applied.clone()));
         let Some((source, applied)) = source else {
             if !matches!(self.phase.stage(), Stage::Seeking(_) | Stage::SetAside(_)) {
                 self.phase.enter(Stage::seeking());

@@ -14,10 +14,11 @@ use crate::effect::forms::is_repeated_change;
 use crate::effect::{ABSENT, UNPROBED, integer};
 use crate::merge::{Setting, has_kept, judge_probe, may_have_expired};
 use crate::message::{Image, Trouble};
+use crate::position::Vector;
 
 const DENSE: &[u8] = b"$1\r\n\0\r\n";
 
-/// The use of the next reply. `Raise`, `RaiseElement` and `Flushed` have none.
+/// The use of the next reply. `Raise`, `RaiseElement`, `Begun` and `Flushed` have none.
 #[derive(Clone)]
 pub enum Step {
     Ignored,
@@ -53,6 +54,8 @@ pub enum Step {
     /// The datastore may have a newer value than this one of the source. The step has two replies: the deadline and the dump.
     Compared(Image),
     Raise(Bytes, Trouble),
+    /// The origin of the last effect, whose clock is ahead, has found no key behind these entries.
+    Begun(Bytes, Vector),
     RaiseElement(Bytes, Element),
     /// The element has the value of an image.
     ElementRestored(Bytes, Element),
@@ -99,16 +102,23 @@ impl Replica {
     }
 
     pub(super) fn complete_steps(&mut self, flight: &Flight, replies: &mut Frames<'_>, cx: &mut Context) {
+        let mut has_outlived = false;
         for step in &flight.steps {
-            let has_reply = !matches!(step, Step::Raise(..) | Step::RaiseElement(..) | Step::Flushed(_));
+            let has_reply =
+                !matches!(step, Step::Raise(..) | Step::RaiseElement(..) | Step::Begun(..) | Step::Flushed(_));
             let reply = if has_reply { replies.take_one() } else { &[] };
             let is_error = reply.starts_with(b"-");
             match step {
                 Step::Ignored => {}
                 Step::Probe { key, there, setting, extension } => {
                     let reply = reply.strip_prefix(b"*1\r\n").unwrap_or(reply);
-                    self.on_probe(key, (integer(reply).unwrap_or(UNPROBED), *there), *setting, *extension, cx);
+                    let here = integer(reply).unwrap_or(UNPROBED);
+                    has_outlived = u64::try_from(here).is_ok_and(|deadline| deadline <= setting.millis);
+                    self.on_probe(key, (here, *there), *setting, *extension, cx);
                 }
+                // The key has expired at the origin, and not yet here. So its right value is known without another replica.
+                Step::Begun(key, seen) if has_outlived => self.copying.on_absence(key, seen, cx.now),
+                Step::Begun(..) => {}
                 Step::Source { key, there, destination } => {
                     self.on_source(key, (integer(reply).unwrap_or(UNPROBED), *there), destination, cx);
                 }

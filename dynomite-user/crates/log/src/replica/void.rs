@@ -92,6 +92,7 @@ impl Replica {
 
     /// A decision was replaced by that of a later leader. If this replica has executed it, its keys are wrong here.
     fn on_void(&mut self, entry: &Entry, cx: &mut Context) {
+        self.window.take_back(entry);
         let executed = self.speculation.executed.as_mut().filter(|executed| executed.includes(entry));
         let is_own = executed.is_some() || entry.term().is_some_and(|term| term.1 == self.election.origin());
         executed.into_iter().for_each(|executed| executed.number = entry.number - 1);
@@ -104,7 +105,6 @@ impl Replica {
     }
 
     pub(super) fn taint(&mut self, effects: &Bytes, cx: &mut Context) {
-        self.window.clear();
         if let Some(flight) = self.session.flight_mut() {
             flight.is_overtaken = true;
         }
