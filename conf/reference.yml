@@ -314,6 +314,11 @@ dyn_o_mite:
   # One of: dc_one, dc_quorum, dc_safe_quorum, dc_each_safe_quorum. Live
   read_consistency: dc_one
 
+  # Keys that begin with one of these prefixes are read at its level, unless the connection has chosen one.
+  # The longest prefix counts, and a request with several keys takes their strongest level.
+  # Live
+  # read_consistency_by_prefix: cache:=dc_one
+
   # How many replicas must answer a write. All replicas get it, whatever the level.
   # One of: dc_one, dc_quorum, dc_safe_quorum, dc_each_safe_quorum. Live
   write_consistency: dc_one

@@ -34,6 +34,24 @@ impl Permit {
     pub fn new<'a>(commands: impl Iterator<Item = u32>, prefixes: impl Iterator<Item = &'a [u8]>) -> Option<Permit> {
         let mut denied = [u64::MAX; COMMAND_WORDS];
         commands.for_each(|number| denied[number as usize / 64] &= !(1 << (number % 64)));
+        Permit::of(denied, prefixes)
+    }
+
+    /// Returns the part of this permit for the keys that also begin with one of these texts.
+    pub fn within<'a>(&self, texts: impl Iterator<Item = &'a [u8]>) -> Option<Permit> {
+        let bytes = self.prefixes.map(|prefix| prefix.bytes.map(u64::to_le_bytes));
+        let own = |at: usize| &bytes[at].as_flattened()[..self.prefixes[at].len as usize];
+        let distinct = (0..PREFIXES_MAX).filter(|at| (0..*at).all(|earlier| !own(*at).starts_with(own(earlier))));
+        let common = |text: &'a [u8]| {
+            distinct.clone().map(own).filter_map(move |own| match own.starts_with(text) {
+                true => Some(own),
+                false => text.starts_with(own).then_some(text),
+            })
+        };
+        Permit::of(self.denied, texts.flat_map(common))
+    }
+
+    fn of<'a>(denied: [u64; COMMAND_WORDS], prefixes: impl Iterator<Item = &'a [u8]>) -> Option<Permit> {
         let mut fitting = prefixes.filter(|text| text.len() <= PREFIX_BYTES_MAX).map(|text| Prefix {
             len: text.len() as u64,
             bytes: words(|at| text.get(at).copied().unwrap_or(0)),
@@ -103,6 +121,15 @@ mod tests {
         let slot = Permit::<Count>::default();
         slot.set(&Permit::new([1, 200].into_iter(), prefixes.iter().map(|text| text.as_bytes()))?);
         Some(slot.allows(number, key.len() as u32, |at| key.as_bytes().get(at).copied().unwrap_or(b':')))
+    }
+
+    #[test]
+    fn a_narrower_permit_has_the_keys_of_both() {
+        let of = |texts: &[&str]| Permit::new([1].into_iter(), texts.iter().map(|text| text.as_bytes()));
+        let within = |own: &[&str], texts: &[&str]| of(own)?.within(texts.iter().map(|text| text.as_bytes()));
+        assert_eq!(within(&[""], &["c:", "dd:"]), of(&["c:", "dd:"]));
+        assert_eq!(within(&["c:app:", "d", "e"], &["c:", "d:"]), of(&["c:app:", "d:"]));
+        assert_eq!(within(&["app:"], &["c:"]), None);
     }
 
     #[test]

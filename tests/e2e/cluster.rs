@@ -25,6 +25,7 @@ mod log_convergence;
 mod log_digits;
 mod log_histories;
 mod log_large_keys;
+mod log_levels;
 mod log_losses;
 mod log_outages;
 mod log_readiness;

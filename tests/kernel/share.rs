@@ -51,7 +51,7 @@ fn check(shape: Shape, rows: &[(&str, &str, Other)]) {
         }
         let percent = 100 * (verdicts(node, "routed") - before) / own.len() as u64;
         println!("{traffic}: the kernel answered {percent} % of the reads of the node's keys");
-        assert!(percent >= 95, "{traffic}: {percent} %");
+        assert!((95..=101).contains(&percent), "{traffic}: {percent} %");
         assert_eq!(count(node, "flows_adopted"), adoptions, "{traffic}");
     }
 }
@@ -73,4 +73,18 @@ fn other_requests_leave_a_flow_in_place() {
 fn keys_of_other_nodes_leave_a_flow_in_place() {
     let shape = real_or_emulated(Shape::log(1, 2, 3), Shape::redis(1, 1, 2).line("replication: log"));
     check(shape, &[("several nodes in a rack", "default", |client, number| write(client, number, 100))]);
+}
+
+#[test]
+fn the_kernel_serves_a_prefix_at_dc_one_and_no_other_key() {
+    let lines =
+        ["read_consistency: dc_quorum", "write_consistency: dc_quorum", "read_consistency_by_prefix: ['app:=dc_one']"];
+    // The share would exceed all reads of the prefix if the kernel served these, too.
+    let lock: Other = |client, _| assert_eq!(client.ask("GET lock:1"), Value::Null);
+    let rows: [(&str, &str, Other); 3] = [
+        ("quorum reads", "default", lock),
+        ("quorum writes", "default", |client, number| write(client, number, 100)),
+        ("a user with ~app:*", "app", |_, _| {}),
+    ];
+    check(lines.into_iter().fold(Shape::log(1, 2, 1), Shape::line), &rows);
 }

@@ -60,6 +60,8 @@ mod progress;
 #[cfg(test)]
 mod readiness;
 #[cfg(test)]
+mod reads;
+#[cfg(test)]
 mod restarts;
 mod ring;
 #[cfg(test)]
@@ -78,6 +80,8 @@ mod sizes;
 mod sources;
 #[cfg(test)]
 mod stalls;
+#[cfg(test)]
+mod succession;
 #[cfg(test)]
 mod surroundings;
 mod verdict;

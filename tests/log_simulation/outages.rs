@@ -4,6 +4,7 @@ use dynomite_log::Counts;
 use dynomite_log::rules::{Rule, WITHOUT};
 use dynomite_tests::resp::words;
 
+use crate::histories::with_and_without;
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
@@ -221,6 +222,28 @@ fn a_rack_that_returns_over_a_slow_link_serves_and_is_shown_as_behind_until_it_h
         }
         assert_eq!(keys(&mut world).len(), 800);
     }
+}
+
+#[test]
+fn a_rack_that_has_written_much_serves_its_clients_while_the_others_fetch_that() {
+    let failures = |disk_factor| {
+        let mut world = start(&[3], disk_factor);
+        cut(&mut world, 2);
+        [0, 2].into_iter().for_each(|at| overflow(&mut world, at));
+        world.nodes.iter_mut().for_each(|node| node.bandwidth = Some(60_000));
+        world.cuts.clear();
+        let is_wrong = |count: &usize| {
+            let expected = format!(":{count}\r\n:{count}\r\n:{}\r\n", count.to_string().len());
+            ask(&mut world, 2, 2, "INCR n;RPUSH list e;STRLEN n") != expected
+        };
+        let failures = (1..=16).filter(is_wrong).count();
+        world.nodes.iter_mut().for_each(|node| node.bandwidth = None);
+        world.run(5000);
+        assert_eq!(keys(&mut world).len(), 202);
+        failures
+    };
+    let [right, wrong] = with_and_without(Rule::Apart, || [SMALL_DISK, LARGE_DISK].map(failures));
+    assert!(right == [0, 0] && wrong[1] > 0, "{right:?} {wrong:?}");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use dynomite_tests::resp::words;
 
+use crate::histories::QUORUM;
 use crate::shards::{ask, replies};
 use crate::votes::at_quorum;
 use crate::world::World;
@@ -71,4 +72,63 @@ fn a_slow_datastore_is_not_read_before_it_has_the_writes_that_other_replicas_too
     }
     let millis = world.wall_millis(slow);
     assert!(is_readable(&world) && world.nodes[slow].datastore.ask(&[b"GET", b"own"], millis) == ["1"]);
+}
+
+#[test]
+fn a_client_that_lowers_its_level_under_a_steady_load_reads_its_own_writes() {
+    let (mut world, _, [at, _]) = at_quorum();
+    world.jitter = 0;
+    (9..14).for_each(|client| assert_eq!(ask(&mut world, at, client, QUORUM), "+OK\r\n"));
+    let (mut expected, mut rounds, mut overtaken) = (String::new(), 0, 0);
+    while rounds < 400 {
+        world.send(at, 10 + world.now as usize % 4, &words("INCR n"));
+        world.step();
+        if replies(&mut world, 9) != expected {
+            assert!(world.now < 40_000, "no {expected:?}");
+            continue;
+        }
+        rounds += 1;
+        let (line, value) = (format!("SET own {rounds}"), format!("{}", rounds - 1));
+        if rounds % 2 == 1 {
+            world.send(at, 9, &words(&line));
+            expected = "+OK\r\n".to_owned();
+            continue;
+        }
+        let millis = world.wall_millis(at);
+        overtaken += usize::from(world.nodes[at].datastore.ask(&[b"GET", b"own"], millis).concat() != value);
+        world.send(at, 9, &words("DYNO_CONFIG:CONN_CONSISTENCY dc_one"));
+        world.send(at, 9, &[words("GET own"), words(QUORUM)].concat());
+        let (mut all, wanted) = (String::new(), format!("+OK\r\n${}\r\n{value}\r\n+OK\r\n", value.len()));
+        while all.len() < wanted.len() && all.matches("+OK").count() < 2 {
+            world.send(at, 10 + world.now as usize % 4, &words("INCR n"));
+            world.step();
+            all += &replies(&mut world, 9);
+        }
+        assert_eq!(all, wanted);
+        expected.clear();
+    }
+    assert!(overtaken > 0);
+}
+
+#[test]
+fn an_idle_follower_gets_all_decisions_in_fewer_messages_and_takes_the_place_of_a_dead_one() {
+    let (mut world, leader, followers) = at_quorum();
+    world.jitter = 0;
+    (10..30).for_each(|client| assert_eq!(ask(&mut world, leader, client, QUORUM), "+OK\r\n"));
+    let write = |world: &mut World| {
+        let before = followers.map(|at| world.nodes[at].sent.0);
+        for step in 0..1000 {
+            world.send(leader, 10 + step % 20, &words("INCR n"));
+            world.step();
+        }
+        [0, 1].map(|at| world.nodes[followers[at]].sent.0 - before[at])
+    };
+    let sent = write(&mut world);
+    let (busy, spare) = if sent[0] > sent[1] { (0, 1) } else { (1, 0) };
+    assert!(10 * sent[spare] < 9 * sent[busy], "{sent:?}");
+    world.nodes[followers[busy]].paused_until = u64::MAX;
+    write(&mut world);
+    world.run(30);
+    let millis = world.wall_millis(0);
+    assert_eq!(world.nodes[followers[spare]].datastore.ask(&[b"GET", b"n"], millis), ["2000"]);
 }

@@ -14,6 +14,7 @@
 //! | the client's node reaches no sound replica, or at a quorum level no sound majority | the same |
 //! | more than one link of the scope is dead, or one while a node is broken | the same |
 //! | the ring changes while a node of the scope is broken, or changes twice | the same |
+//! | at a quorum level of two racks, a node has moved and the other one has not heard of that | the same |
 //! | a node is broken, and the key may have expired before its extension | the same |
 //! | the logs are small, the cluster has not begun to reduce them, and the client's node reaches no majority of all nodes | the same |
 //!
@@ -65,6 +66,8 @@ struct Health {
     rebuilding: u64,
     /// The number of changes of the ring that may be in progress.
     changes: usize,
+    /// A node has moved, and another one does not know its new place.
+    hides_move: bool,
 }
 
 #[derive(Clone)]
@@ -85,6 +88,7 @@ pub struct Timeline {
     /// The state that is not visible in the world.
     rebuilding: u64,
     changes: usize,
+    has_moved: bool,
     struck: u64,
     faulty_at: u64,
     has_settled: bool,
@@ -147,6 +151,7 @@ impl Timeline {
             periods: Vec::new(),
             rebuilding,
             changes: 0,
+            has_moved: false,
             struck: 0,
             faulty_at: 0,
             has_settled: false,
@@ -164,14 +169,14 @@ impl Timeline {
         self.strike(node);
     }
 
-    pub fn on_ring_change(&mut self) {
-        self.changes += 1;
+    pub fn on_ring_change(&mut self, is_move: bool) {
+        (self.changes, self.has_moved) = (self.changes + 1, self.has_moved || is_move);
     }
 
     /// All nodes claim to be ready, so their earlier faults explain nothing any more. Several nodes that have lost their votes get
     /// them back only in an election, and their status does not show that.
     pub fn on_settled(&mut self) {
-        (self.changes, self.has_settled, self.alone) = (0, true, 0);
+        (self.changes, self.has_moved, self.has_settled, self.alone) = (0, false, true, 0);
         if self.rebuilding.is_power_of_two() || self.faulty_at == 0 {
             self.rebuilding = 0;
         }
@@ -220,6 +225,8 @@ impl Timeline {
         }
         let rebuilding = if self.rebuilding.count_ones() > 1 { u64::MAX } else { self.rebuilding };
         (health.rebuilding, health.changes) = (rebuilding & health.members, self.changes);
+        let is_uninformed = |at: usize| world.nodes[at].place.learns_at.is_some();
+        health.hides_move = self.has_moved && nodes_of(health.members).any(is_uninformed);
         let last = self.periods.last();
         if last.is_some_and(|last| last.health == health && last.cuts == world.cuts && last.struck | self.struck == 0) {
             return;
@@ -308,7 +315,7 @@ impl Timeline {
 
     /// Returns true if a request cannot count on being served during this period.
     fn prevents(&self, period: &Period, attempt: &Attempt, scope: u64) -> bool {
-        let Health { members, down, silent, slow, changes, .. } = period.health;
+        let Health { members, down, silent, slow, changes, hides_move, .. } = period.health;
         let (own, running) = (1 << attempt.node, members & scope & !down & !silent);
         let is_isolated = |node: &usize| {
             let others = running & group_of(&self.datacenters, *node) & !(1 << node);
@@ -329,7 +336,10 @@ impl Timeline {
         self.datacenters.iter().filter(|datacenter| *datacenter & scope != 0).any(|datacenter| {
             let racks = self.racks.iter().filter(|rack| *rack & datacenter != 0);
             let sound = racks.clone().filter(|rack| *rack & broken == 0).count();
-            sound <= if attempt.level == Level::One { 0 } else { racks.count() / 2 }
+            match attempt.level {
+                Level::One => sound == 0,
+                _ => sound <= racks.count() / 2 || hides_move && sound == 2,
+            }
         })
     }
 }

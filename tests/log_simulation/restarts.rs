@@ -57,6 +57,9 @@ fn sizes(world: &mut World) -> [u64; 3] {
         }
         (world.nodes[at].sent.1 - before) / 2
     });
+    // Only the marker of a leader names its last decision.
+    let at = world.leader().unwrap();
+    ask(world, at, 7, &format!("{QUORUM};SET k v"));
     let ([markers, _], millis) = (Settings::default().own_keys(), world.wall_millis(at));
     let lines = format!("SELECT {OWN_DATABASE};HSTRLEN {markers} 0-{}", u32::MAX);
     let reply = world.nodes[at].datastore.execute(&lines.split(';').flat_map(words).collect::<Vec<_>>(), millis);

@@ -15,7 +15,7 @@ use crate::progress::Timeline;
 use crate::ring::{Place, random_tokens};
 use crate::verdict::{self, Kind, Verdict};
 use crate::workload::{FIRST_CLIENT, Workload};
-use crate::world::{Slowness, World};
+use crate::world::{HAND_OVER, Slowness, World};
 
 /// The seeds from this one on have racks of unequal nodes, and change the ring.
 pub const FIRST_WITH_CHANGES: u64 = 1 << 32;
@@ -201,8 +201,8 @@ impl Run {
                 self.stuck(&format!("the replicas do not become ready, or do not answer {:?}", self.unanswered()))
             );
         }
-        self.run(CONVERGENCE)?;
-        if self.world.is_settled(true) { Ok(()) } else { Err(self.stuck("the replicas do not come to rest")) }
+        self.run(CONVERGENCE - HAND_OVER)?;
+        if self.world.rests_after(HAND_OVER) { Ok(()) } else { Err(self.stuck("the replicas do not come to rest")) }
     }
 
     /// Waits until the cluster has recovered. Returns the time before which all acknowledged writes have reached all replicas.
@@ -312,7 +312,7 @@ impl Run {
             _ => {}
         }
         if fault.changes_ring() {
-            self.timeline.on_ring_change();
+            self.timeline.on_ring_change(fault == Fault::Move);
         }
         let status = (fault == Fault::FlushKeys).then(|| world.nodes[at].writer.as_ref().map(|writer| writer.status()));
         let is_newest = status.flatten().is_none_or(|status| status.version == dynomite_log::Version::NEWEST);
@@ -333,7 +333,7 @@ impl Run {
         }
         for at in 0..self.world.nodes.len() {
             if self.world.nodes[at].place.is_removed {
-                self.timeline.on_ring_change();
+                self.timeline.on_ring_change(false);
                 self.world.end_removal(at);
                 self.losses.record_removal(at, Fault::RemoveRunning.loss().unwrap_or_default(), &self.world);
             }

@@ -32,8 +32,7 @@ pub fn fill(world: &mut World) {
 }
 
 pub fn keys(world: &mut World) -> Vec<String> {
-    world.run(6000);
-    assert!(world.is_settled(true));
+    assert!(world.rests_after(6000));
     let millis = world.wall_millis(0);
     world.equal_racks(millis, |_| Ok(())).unwrap().content(millis).into_iter().map(|(key, _)| key).collect()
 }

@@ -17,6 +17,8 @@ use crate::worker::Worker;
 
 /// All times are milliseconds.
 const EPOCH: u64 = 1_700_000_000_000;
+/// A planned change of the leader, and the reports of its first decision, take at most so long.
+pub const HAND_OVER: u64 = 400;
 
 /// The time that a datastore takes. With the default it answers at once.
 #[derive(Clone, Copy, Debug, Default)]
@@ -427,6 +429,28 @@ impl World {
     pub fn has_old_backlog(&self) -> bool {
         let writers = self.members().into_iter().filter_map(|at| self.nodes[at].writer.as_ref());
         writers.flat_map(|writer| writer.status().peers).any(|peer| peer.age.as_secs() >= 1)
+    }
+
+    /// Returns true if the cluster is settled and equal after this time. The lead of a shard may just be moving to the preferred
+    /// replica, whose first decision the others then get a moment later.
+    pub fn rests_after(&mut self, millis: u64) -> bool {
+        let terms = |world: &World| {
+            world.nodes.iter().flat_map(|node| &node.writer).map(|writer| writer.status().counts.terms_won).sum::<u64>()
+        };
+        self.run(millis.saturating_sub(HAND_OVER));
+        let mut before = terms(self);
+        self.run(millis.min(HAND_OVER));
+        for _ in 0..self.nodes.len() {
+            if self.is_settled(true) {
+                return true;
+            }
+            let now = terms(self);
+            self.run(HAND_OVER);
+            if std::mem::replace(&mut before, now) == terms(self) {
+                break;
+            }
+        }
+        false
     }
 
     /// Returns true if every replica is ready, has a leader and follows the ring, and if `is_equal` also has all entries and no doubt.

@@ -43,6 +43,8 @@ documents! {
     struct Consistency { read: String, write: String }
     /// `/v1/read-repairs`. Repairs are `effective` only if both consistency levels are above `dc_one`.
     struct ReadRepairs { repairs: String, effective: bool }
+    /// `/v1/leadership`.
+    struct Leadership { mode: String, shards_led: u64 }
 
     /// The reply to a request that starts a job.
     struct JobStarted { started: bool, job: u64 }

@@ -292,6 +292,33 @@ pub fn set_kernel(admin: &Admin, request: &HttpRequest) -> Handled {
     kernel(admin, request)
 }
 
+fn shards_led(admin: &Admin) -> u64 {
+    let mode = &admin.control.replication.mode;
+    if mode.has_log() { mode.handover().shards_led as u64 } else { 0 }
+}
+
+pub fn leadership(admin: &Admin, _: &HttpRequest) -> Handled {
+    let mode = if admin.control.switches.leads() { "on" } else { "off" };
+    done(api::Leadership { mode: mode.to_owned(), shards_led: shards_led(admin) })
+}
+
+pub fn set_leadership(admin: Arc<Admin>, request: HttpRequest) -> Awaited {
+    const PERIOD: std::time::Duration = std::time::Duration::from_millis(50);
+    const LOOKS: usize = 80;
+    Box::pin(async move {
+        admin.control.switches.set_leads(is_on(required(&request, "mode")?));
+        for _ in 0..LOOKS {
+            if admin.control.switches.leads() || shards_led(&admin) == 0 {
+                return leadership(&admin, &request);
+            }
+            tokio::time::sleep(PERIOD).await;
+        }
+        let why = "leadership is off, but this node still leads, because no other replica is ready, current and willing; \
+                   see `dynomite admin status`";
+        Err(AccessDenial::Impossible(why.to_owned()))
+    })
+}
+
 pub fn reset_histograms(admin: &Admin, _: &HttpRequest) -> Handled {
     admin.registry.reset_histograms();
     done(json!({}))

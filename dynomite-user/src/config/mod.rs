@@ -121,6 +121,7 @@ pub struct Config {
     pub write_consistency: ConsistencyLevel,
     pub read_repairs_enabled: bool,
     pub read_failover: ReadFailover,
+    pub read_levels: dynomite_ring::ReadLevels,
     pub split_transactions: bool,
     pub strict_script_keys: bool,
 
@@ -300,6 +301,7 @@ impl Config {
             write_consistency: ConsistencyLevel::DcOne,
             read_repairs_enabled: false,
             read_failover: ReadFailover::Racks,
+            read_levels: Default::default(),
             split_transactions: false,
             strict_script_keys: false,
             local_peer_connections: 0,

@@ -279,6 +279,10 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "read_consistency" Choice(LEVELS), Is("dc_one"), live read_consistency,
                 "How many replicas must answer a read: see docs/consistency.md.",
                 |config, value| config.read_consistency = level("read_consistency", value.text())?;
+            "read_consistency_by_prefix" Words, Absent("cache:=dc_one"), live read_levels,
+                "Keys that begin with one of these prefixes are read at its level, unless the connection has chosen \
+                 one. The longest prefix counts, and a request with several keys takes their strongest level.",
+                |config, value| config.read_levels.add(value.text()).map_err(ValueError::of)?;
             "write_consistency" Choice(LEVELS), Is("dc_one"), live write_consistency,
                 "How many replicas must answer a write. All replicas get it, whatever the level.",
                 |config, value| config.write_consistency = level("write_consistency", value.text())?;

@@ -381,6 +381,7 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
             timeout: config.timeout,
             outstanding_max: config.max_msgs.div_ceil(workers),
             compares_clocks: config.protocol == Protocol::Resp,
+            read_levels: (!config.read_levels.is_empty()).then(|| config.read_levels.clone().into()),
             route: RouteSettings {
                 reads_stay: config.read_failover == ReadFailover::Off,
                 remote_reads: config.read_failover == ReadFailover::Datacenters,

@@ -45,7 +45,7 @@ impl Host for EventLoop {
 
     fn submit(worker: &mut Worker, submissions: Vec<Submission>) {
         if let Some(log) = &worker.host.log {
-            log.send(log_writer::Command::Submit(submissions));
+            log.submit(submissions);
         }
     }
 

@@ -11,9 +11,10 @@ use dynomite_log::call::{Caller, Failure, Outcome, Submission};
 use dynomite_log::{Limits, NodeFacts, NodeId, Remainder, Ring, Settings, Status, Vector, Writer};
 use dynomite_ring::{TokenSet, Topology};
 use dynomite_state::WriteTracker;
-use mio::{Poll, Waker};
+use mio::{Poll, Registry, Waker};
 use tokio::sync::oneshot;
 
+use super::station::Station;
 use super::{Key, Thread, WAKER, watchdog};
 use crate::net::stream::Stream;
 
@@ -66,12 +67,23 @@ pub enum Command {
 pub struct Inbox {
     commands: Sender<Command>,
     waker: Arc<Waker>,
+    station: Arc<Station>,
 }
 
 impl Inbox {
     pub fn send(&self, command: Command) {
+        self.station.on_queued();
         if self.commands.send(command).is_ok() {
             let _ = self.waker.wake();
+        }
+    }
+
+    /// Passes the calls of a worker.
+    pub fn submit(&self, mut submissions: Vec<Submission>) {
+        if self.station.submit_now(&mut submissions) {
+            let _ = self.waker.wake();
+        } else if !submissions.is_empty() {
+            self.send(Command::Submit(submissions));
         }
     }
 }
@@ -79,6 +91,8 @@ impl Inbox {
 /// A writer without a thread. Commands wait until it is started.
 pub struct Prepared {
     pub(super) poll: Poll,
+    pub(super) registry: Registry,
+    pub(super) station: Arc<Station>,
     pub(super) commands: Receiver<Command>,
     /// The `Settings::parents` that the previous log of this process has left.
     pub(super) parents: Vec<(TokenSet, Vector)>,
@@ -98,7 +112,9 @@ pub struct Options {
 pub fn prepare() -> io::Result<(Prepared, Inbox)> {
     let (poll, (sender, commands)) = (Poll::new()?, channel());
     let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
-    Ok((Prepared { poll, commands, parents: Vec::new() }, Inbox { commands: sender, waker }))
+    let (registry, station) = (poll.registry().try_clone()?, Arc::<Station>::default());
+    let inbox = Inbox { commands: sender, waker, station: station.clone() };
+    Ok((Prepared { poll, registry, station, commands, parents: Vec::new() }, inbox))
 }
 
 impl Prepared {
@@ -123,6 +139,7 @@ impl Prepared {
         let submissions = self
             .commands
             .try_iter()
+            .inspect(|_| self.station.on_taken())
             .filter_map(|command| if let Command::Submit(all) = command { Some(all) } else { None });
         submissions.flatten().filter_map(|one| Some((one.caller()?, Err(Failure::NoReplica)))).collect()
     }

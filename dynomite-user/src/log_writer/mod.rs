@@ -1,11 +1,13 @@
 //! The thread of the log's writer: it gives `dynomite_log::Writer` its sockets, its files and its time.
 //! Owns: the order of the output. Records are written before anything that depends on them is sent.
 
+mod ending;
 mod files;
 mod handle;
 mod links;
 mod original;
 mod pipe;
+mod station;
 mod watchdog;
 
 use std::collections::VecDeque;
@@ -18,15 +20,16 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 use dynomite_log::record::Recovered;
-use dynomite_log::{EndTimer, EndsLog, Limits, NodeId, Output, Remainder, Ring, Writer};
+use dynomite_log::{EndTimer, Limits, NodeId, Output, Ring, Writer};
 use dynomite_ring::Topology;
-use mio::{Events, Poll, Token};
+use mio::{Events, Poll, Registry, Token};
 use tokio::sync::oneshot;
 
 use files::Files;
 pub use handle::{Command, Inbox, Options, Prepared, Surroundings, prepare};
 use links::{FIRST_TOKEN, Links};
 use pipe::Pipe;
+use station::Station;
 
 type Key = Box<[u8]>;
 
@@ -63,7 +66,13 @@ enum Step {
 type Opened = io::Result<(Files, Vec<Recovered>)>;
 
 struct Thread {
-    poll: Poll,
+    /// `None`: the thread waits for events, until `wakes_at`.
+    poll: Option<Poll>,
+    registry: Registry,
+    wakes_at: Moment,
+    station: Arc<Station>,
+    /// The writer's last word on its datastore that the node has got.
+    is_readable: bool,
     commands: Receiver<Command>,
     options: Options,
     writer: Writer,
@@ -96,7 +105,11 @@ struct Thread {
 impl Thread {
     fn new(prepared: Prepared, options: Options, writer: Writer, surroundings: Box<dyn Surroundings>) -> Thread {
         Thread {
-            poll: prepared.poll,
+            poll: Some(prepared.poll),
+            registry: prepared.registry,
+            wakes_at: Moment(0),
+            station: prepared.station,
+            is_readable: false,
             commands: prepared.commands,
             options,
             writer,
@@ -131,16 +144,21 @@ impl Thread {
         if self.surroundings.is_ending(None).is_some() { self.end_at_start() } else { watchdog::run(self) }
     }
 
-    /// Waits for events, and passes them to the writer.
-    fn advance(&mut self, events: &mut Events, has_more: bool) -> Output {
-        let until = self.writer.wakes_at().min(self.maintains_at).since(self.options.clock.now());
+    /// Returns for how long the thread may wait for events.
+    fn begin_to_wait(&mut self, has_more: bool) -> Duration {
+        self.wakes_at = if has_more { Moment(0) } else { self.writer.wakes_at().min(self.maintains_at) };
         // epoll counts milliseconds. Rounded up, so that the task is due when the thread wakes.
-        let timeout = if has_more { Duration::ZERO } else { until + Duration::from_micros(999) };
-        if let Err(error) = self.poll.poll(events, Some(timeout)) {
-            assert!(error.kind() == io::ErrorKind::Interrupted, "poll has failed: {error}");
+        if has_more {
+            Duration::ZERO
+        } else {
+            self.wakes_at.since(self.options.clock.now()) + Duration::from_micros(999)
         }
+    }
+
+    /// Passes the events to the writer.
+    fn advance(&mut self, events: &Events, has_more: bool) -> Output {
         self.look_at_clock();
-        for event in &*events {
+        for event in events {
             let is_closed = event.is_read_closed() || event.is_error();
             match event.token() {
                 WAKER => {}
@@ -183,11 +201,12 @@ impl Thread {
 
     fn take_commands(&mut self) {
         while let Ok(command) = self.commands.try_recv() {
+            self.station.on_taken();
             match command {
                 Command::Submit(submissions) => submissions.into_iter().for_each(|one| self.writer.submit(one)),
                 // The caller dials again, and then reaches the process that has the replica.
                 Command::Link(_) if self.claim.is_none() => {}
-                Command::Link(stream) => self.links.accept(stream, &self.writer, self.poll.registry(), self.now),
+                Command::Link(stream) => self.links.accept(stream, &self.writer, &self.registry, self.now),
                 Command::Copy(source, keys, done) => {
                     self.writer.copy(source, &keys);
                     self.copying = Some((keys, done));
@@ -251,15 +270,14 @@ impl Thread {
         self.writer.set_predecessor(self.surroundings.has_predecessor());
         // Until it has the claim, another process speaks for this node.
         if self.claim.is_some() || self.stage == Stage::Closed {
-            self.links.maintain(&mut self.writer, &*self.surroundings, self.poll.registry(), self.now);
+            self.links.maintain(&mut self.writer, &*self.surroundings, &self.registry, self.now);
         }
         let is_stuck = |pipe: &Pipe| !pipe.is_established && self.now.since(pipe.heard_at) > REOPEN;
         self.datastore.take_if(|pipe| is_stuck(pipe));
         if self.datastore.is_none() && self.writer.is_open() && self.dials_datastore_at <= self.now {
             self.dials_datastore_at = self.now + DATASTORE_REDIAL;
             let stream = self.surroundings.dial_datastore();
-            self.datastore =
-                stream.and_then(|stream| Pipe::new(stream, self.poll.registry(), DATASTORE, self.now)).ok();
+            self.datastore = stream.and_then(|stream| Pipe::new(stream, &self.registry, DATASTORE, self.now)).ok();
         }
         self.surroundings.show(self.writer.status());
     }
@@ -349,14 +367,20 @@ impl Thread {
             return true;
         }
         if let Some(files) = &self.files {
-            for (shard, count) in output.older_files {
+            for (shard, count) in output.older_files.drain(..) {
                 self.writer.on_older_files(shard, &files.read_last(shard, count));
             }
-            for (shard, piece) in output.pieces {
+            for (shard, piece) in output.pieces.drain(..) {
                 self.writer.on_file_piece(shard, piece, &files.read_piece(shard, piece).unwrap_or_default());
             }
         }
-        self.surroundings.set_readable(self.writer.is_readable());
+        self.is_readable = self.writer.is_readable();
+        self.surroundings.set_readable(self.is_readable);
+        self.transmit(output)
+    }
+
+    /// Sends the part of an output that needs neither the files nor a change of the node. Returns true if a connection is lost.
+    fn transmit(&mut self, mut output: Output) -> bool {
         let mut is_lost = output.closes_datastore;
         if let Some(pipe) = self.datastore.as_mut().filter(|_| !is_lost) {
             let is_counted = !output.to_datastore.is_empty() && self.options.writes.begin(&output.to_datastore, false);
@@ -379,61 +403,6 @@ impl Thread {
         }
         is_lost || has_lost_link
     }
-
-    /// The cluster has left the log without this node. The datastore may have newer plain writes, so no entry is applied.
-    fn end_at_start(mut self) -> Option<Prepared> {
-        self.surroundings.changed_ring(None).into_iter().for_each(|(_, ring)| self.writer.set_ring(ring));
-        let until = self.options.clock.now() + 2 * CLOSE_TIMEOUT;
-        self.open();
-        // A process that this one replaces still has the files.
-        while self.claim.is_none() && self.options.clock.now() < until {
-            std::thread::sleep(MAINTENANCE);
-            self.open();
-        }
-        self.end()
-    }
-
-    fn end(mut self) -> Option<Prepared> {
-        self.end_log();
-        (!self.is_stopping).then_some(Prepared {
-            poll: self.poll,
-            commands: self.commands,
-            parents: self.writer.histories(),
-        })
-    }
-
-    fn delete_files(&mut self) {
-        if let Some(directory) = &self.options.directory
-            && let Err(error) = std::fs::remove_dir_all(directory)
-        {
-            tracing::warn!("the log in {} is not deleted: {error}", directory.display());
-        }
-        self.files = None;
-    }
-
-    /// Ends the replica when the node stops, or another process takes over. Returns true if the stage has changed.
-    fn close_if_due(&mut self) -> bool {
-        match self.stage {
-            Stage::Serving if self.is_stopping || self.surroundings.is_replaced() => {
-                self.stage = Stage::Closing(self.now + CLOSE_TIMEOUT);
-                self.writer.begin_to_close(true);
-            }
-            Stage::Closing(until) if self.writer.may_close() || until <= self.now => {
-                // A power failure must not leave the last record without those before it.
-                let is_synced = self.is_stopping && self.files.as_ref().is_some_and(|files| files.sync().is_ok());
-                self.writer.close(is_synced);
-                let output = self.writer.advance();
-                self.perform(output);
-                self.files.take().filter(|_| is_synced).into_iter().for_each(|files| _ = files.sync());
-                self.lose_datastore();
-                self.links.close_all(&mut self.writer);
-                self.writer.take_place(None);
-                (self.claim, self.stage) = (None, Stage::Closed);
-            }
-            _ => return false,
-        }
-        true
-    }
 }
 
 fn open_aside(directory: std::path::PathBuf) -> Receiver<Opened> {
@@ -444,27 +413,4 @@ fn open_aside(directory: std::path::PathBuf) -> Receiver<Opened> {
         let _ = failed.send(Err(error));
     }
     opened
-}
-
-impl EndsLog for Thread {
-    fn writer(&mut self) -> &mut Writer {
-        &mut self.writer
-    }
-
-    fn disconnect(&mut self, last: Output) {
-        self.links.send(last.messages, &mut self.writer, self.now);
-        self.surroundings.answer(last.answers);
-        self.lose_datastore();
-        self.links.close_all(&mut self.writer);
-    }
-
-    fn hand_over(&mut self, remainder: Option<Remainder>) {
-        self.surroundings.on_end(remainder);
-    }
-
-    fn delete_own_files(&mut self) {
-        if self.claim.take().is_some() {
-            self.delete_files();
-        }
-    }
 }

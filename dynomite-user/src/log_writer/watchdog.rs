@@ -13,6 +13,7 @@ use std::time::Duration;
 use dynomite_base::lock;
 use dynomite_log::{FileChange, Output};
 
+use super::station::Station;
 use super::{Prepared, Step, Thread};
 
 /// The watchdog counts its own looks, so a pause of the whole process is not taken for a slow disk.
@@ -21,8 +22,6 @@ const LOOKS: usize = 6;
 /// A write gets one more look for so many bytes.
 const BYTES_A_LOOK: usize = 8 << 20;
 
-/// `None`: the writer has ended.
-type Shared = Arc<Mutex<Option<Thread>>>;
 /// While a thread writes the files: the output that waits for them, and the looks that are left. Whoever takes it goes on.
 type Writing = Arc<Mutex<Option<(Output, usize)>>>;
 
@@ -34,7 +33,8 @@ pub fn or_abort<T>(work: impl FnOnce() -> T) -> T {
 /// Runs the writer until it ends.
 pub fn run(thread: Thread) -> Option<Prepared> {
     let period = if thread.options.directory.is_some() { PERIOD } else { Duration::MAX };
-    let (shared, (sender, ended)) = (Arc::new(Mutex::new(Some(thread))), channel());
+    let (shared, (sender, ended)) = (thread.station.clone(), channel());
+    *lock(&shared.thread) = Some(thread);
     let mut writing = spawn(&shared, &sender);
     loop {
         match ended.recv_timeout(period) {
@@ -43,13 +43,13 @@ pub fn run(thread: Thread) -> Option<Prepared> {
         }
         let overdue = lock(&writing).take_if(|(_, looks)| std::mem::replace(looks, looks.saturating_sub(1)) <= 1);
         if let Some((output, _)) = overdue {
-            lock(&shared).as_mut()?.fail(&io::Error::other("its disk does not answer"), output);
+            lock(&shared.thread).as_mut()?.fail(&io::Error::other("its disk does not answer"), output);
             writing = spawn(&shared, &sender);
         }
     }
 }
 
-fn spawn(shared: &Shared, ended: &Sender<Option<Prepared>>) -> Writing {
+fn spawn(shared: &Arc<Station>, ended: &Sender<Option<Prepared>>) -> Writing {
     let (shared, ended, writing) = (shared.clone(), ended.clone(), Writing::default());
     let own = writing.clone();
     let work = move || or_abort(|| serve(&shared, &own, &ended));
@@ -62,17 +62,24 @@ fn size_of_change((_, change): &(u64, FileChange)) -> usize {
 }
 
 /// Returns when the writer has ended, or when this thread is given up.
-fn serve(shared: &Shared, writing: &Writing, ended: &Sender<Option<Prepared>>) -> Option<()> {
-    let (mut guard, mut events, mut has_more) = (lock(shared), mio::Events::with_capacity(256), true);
+fn serve(shared: &Arc<Station>, writing: &Writing, ended: &Sender<Option<Prepared>>) -> Option<()> {
+    let (mut guard, mut events, mut has_more) = (lock(&shared.thread), mio::Events::with_capacity(256), true);
     loop {
-        let (mut output, mut written) = (guard.as_mut()?.advance(&mut events, has_more), Ok(()));
+        let (timeout, mut poll) = (guard.as_mut()?.begin_to_wait(has_more), guard.as_mut()?.poll.take()?);
+        drop(guard);
+        if let Err(error) = poll.poll(&mut events, Some(timeout)) {
+            assert!(error.kind() == io::ErrorKind::Interrupted, "poll has failed: {error}");
+        }
+        guard = lock(&shared.thread);
+        guard.as_mut()?.poll = Some(poll);
+        let (mut output, mut written) = (guard.as_mut()?.advance(&events, has_more), Ok(()));
         if let Some(mut files) = guard.as_mut()?.files.take_if(|_| !output.files.is_empty()) {
             let changes = std::mem::take(&mut output.files);
             *lock(writing) = Some((output, LOOKS + changes.iter().map(size_of_change).sum::<usize>() / BYTES_A_LOOK));
             drop(guard);
             written = files.apply(changes);
             output = lock(writing).take()?.0;
-            guard = lock(shared);
+            guard = lock(&shared.thread);
             guard.as_mut()?.files = Some(files);
         }
         has_more = match guard.as_mut()?.finish_step(written, output) {

@@ -57,7 +57,7 @@ const CASES: &[Case] = &[
 ];
 
 /// These are tested below, with a datastore that does not answer, with a node that ends, or with a cluster.
-const OTHERS: [&str; 12] = [
+const OTHERS: [&str; 13] = [
     "log_bytes_max",
     "log_disk_bytes_max",
     "timeout",
@@ -68,6 +68,7 @@ const OTHERS: [&str; 12] = [
     "subscriber_output_bytes_max",
     "datastore_queue_bytes_max",
     "max_msgs",
+    "read_consistency_by_prefix",
     "read_failover",
     "split_transactions",
 ];

@@ -135,6 +135,7 @@ impl World {
         let stands: Vec<_> = members.iter().map(|member| member.stand).collect();
         let clients = clients.into_iter().enumerate().map(|(number, node)| Client::new(number, node)).collect();
         let settings = CoordinatorSettings {
+            read_levels: None,
             protocol: Protocol::Resp,
             partitioner: Partitioner::default(),
             redirects: false,

@@ -58,6 +58,9 @@ pub struct Call {
     pub wait: Option<Wait>,
     #[serde(skip)]
     pub barrier: Option<Barrier>,
+    /// The client reads through the leader, so its reply need not wait for the datastore of its own node.
+    #[serde(skip)]
+    pub reads_by_leader: bool,
     /// The time limit in milliseconds, unless the call waits.
     pub timeout: u32,
 }
@@ -134,6 +137,15 @@ pub struct Replies {
     /// One reply for each request.
     pub frames: Bytes,
     pub guards: Vec<Guard>,
+    /// The datastore of the client's node lacks these writes until a barrier at `Level::One` has ended.
+    #[serde(skip)]
+    pub is_unapplied: bool,
+}
+
+impl Replies {
+    pub fn of(frames: impl Into<Bytes>) -> Replies {
+        Replies { frames: frames.into(), ..Replies::default() }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

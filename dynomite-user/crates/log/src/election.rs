@@ -8,10 +8,13 @@
 //! - A follower that is a majority together with the leader commits what it accepts, which saves its clients a round trip.
 //! - A vote names the entries of other datacenters for which clients have waited, and counts when the candidate has them.
 //!
-//! `docs/internals/log.md` has the safety argument. This file has the state and the follower; `campaign` and `leader` have the other roles.
+//! `docs/internals/log.md` has the safety argument. This file has the state and the follower; `campaign` and `leader` have the
+//! other roles. `succession` passes the lead on, and `thrift` saves messages.
 
 mod campaign;
 mod leader;
+mod succession;
+mod thrift;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,6 +32,7 @@ use crate::store::Store;
 use crate::view::View;
 use campaign::Campaign;
 use leader::Leadership;
+pub use thrift::Demand;
 
 /// A replica that has heard its leader within this time gives no vote. No guarantee depends on it.
 const LEASE: Duration = Duration::from_secs(1);
@@ -67,6 +71,9 @@ pub struct Election {
     confirmed: Appended,
     /// The next one, and its receiver.
     accepted: (Appended, Option<NodeId>),
+    /// Until this time it waits for another message to the leader.
+    acknowledges_at: Option<Moment>,
+    yields_until: Moment,
 }
 
 impl Election {
@@ -306,10 +313,13 @@ impl Election {
         }
     }
 
-    pub fn on_append(&mut self, from: NodeId, append: Box<Append>, cx: &mut Context) {
+    /// `is_quiet`: the acknowledgement may wait.
+    pub fn on_append(&mut self, from: NodeId, append: Box<Append>, is_quiet: bool, cx: &mut Context) {
         if !self.follow(from, append.term, cx) {
             return;
         }
+        let due = if is_quiet { cx.now + thrift::PERIOD } else { cx.now };
+        self.acknowledges_at = Some(self.acknowledges_at.map_or(due, |earlier| earlier.min(due)));
         if self.early.len() == EARLY_MAX {
             self.early.pop_front();
         }
@@ -349,7 +359,9 @@ impl Election {
 
     /// Tells the leader what this replica has accepted, if that is news.
     pub fn acknowledge(&mut self, is_clean: bool, cx: &mut Context) {
-        let (accepted, Some(leader)) = &mut self.accepted else { return };
+        let has_company = cx.out.messages.iter().any(|(_, envelope)| Some(envelope.to) == self.accepted.1);
+        self.acknowledges_at.take_if(|at| *at <= cx.now || has_company);
+        let ((accepted, Some(leader)), None) = (&mut self.accepted, self.acknowledges_at) else { return };
         if is_clean {
             accepted.clean = accepted.number;
         }

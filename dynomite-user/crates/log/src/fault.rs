@@ -42,6 +42,8 @@ pub struct NodeFacts {
     pub needs_leader: bool,
     /// The datastore denies a command that replication requires.
     pub denies_commands: bool,
+    /// An operator wants other nodes to lead.
+    pub avoids_lead: bool,
 }
 
 impl Fault {

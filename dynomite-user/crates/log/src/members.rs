@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dynomite_ring::{Node, PeerId, Token, TokenSet, Topology};
+use dynomite_ring::{Node, PeerId, Shards, Token, TokenSet, Topology};
 
 use crate::position::NodeId;
 
@@ -28,6 +28,7 @@ pub struct Ring {
     rack: Vec<NodeId>,
     racks: Vec<Vec<NodeId>>,
     fingerprint: u64,
+    shards: Option<Shards>,
     pub(crate) own: TokenSet,
     /// The tokens of this node's configuration, at which its ranges end.
     pub(crate) ends: Vec<Token>,
@@ -62,6 +63,7 @@ impl Ring {
             rack: members().filter(|member| member.is_in_own_rack).map(|member| member.id).collect(),
             racks,
             fingerprint: members().fold(0, |sum: u64, member| sum.rotate_left(7).wrapping_add(member.id.0)),
+            shards: Some(Shards::of(topology)),
             own: own_tokens,
             ends: own.tokens.clone(),
             nodes,
@@ -93,6 +95,12 @@ impl Ring {
 
     pub(crate) fn datacenters(&self) -> u32 {
         self.datacenters.max(1)
+    }
+
+    /// Returns the position of a shard among those of the ring, which is the same at all nodes that know the same members.
+    pub(crate) fn position_of(&self, tokens: &TokenSet) -> u32 {
+        let first = tokens.ranges().first().zip(self.shards.as_ref());
+        first.map_or(0, |((first, _), shards)| shards.of_token(Token(*first)))
     }
 
     /// Returns the tokens of a node that owns only a part of these.
@@ -137,6 +145,15 @@ impl Members {
     /// Returns the replicas that elect this node's leader.
     pub fn group(&self) -> impl Iterator<Item = NodeId> + Clone {
         self.near().map(|member| member.id)
+    }
+
+    /// Returns how many owners in this datacenter should rather lead the shard at this position than that one. The shards
+    /// prefer the racks in turn, and those of one rack differ in their second choice.
+    pub fn lead_rank(&self, id: NodeId, shard: u32) -> Option<u8> {
+        let mut owners = self.near().filter(|member| member.is_owner);
+        let (count, own) = (owners.clone().count() as u32, owners.position(|member| member.id == id)? as u32);
+        let behind = (own + count - shard % count) % count;
+        u8::try_from(if (shard / count).is_multiple_of(2) { behind } else { (count - behind) % count }).ok()
     }
 
     pub fn is_replica(&self, id: NodeId) -> bool {

@@ -167,6 +167,8 @@ pub(crate) enum Message {
         images: Vec<(Image, u64)>,
         taken: Vector,
     },
+    /// An `Append` for whose acknowledgement no client waits. So that may travel with the follower's next message.
+    QuietAppend(Box<Append>),
 }
 
 impl Message {
@@ -174,7 +176,8 @@ impl Message {
     pub fn since(&self) -> Version {
         match self {
             Message::FullReport(..) | Message::VoteAfter { .. } => Version::HISTORIES,
-            Message::Call { route: Route::HomeAfter(_), .. } => Version::HISTORIES,
+            Message::Call { route: Route::HomeAfter(_) | Route::Read { .. }, .. } => Version::HISTORIES,
+            Message::QuietAppend(_) => Version::HISTORIES,
             Message::WantSample { .. } | Message::Sample(_) | Message::Accepted(_) => Version::HISTORIES,
             Message::Piece(_) | Message::Heartbeat { .. } | Message::HeartbeatReply { .. } => Version::HISTORIES,
             Message::WantPage { .. } | Message::Page(_) | Message::StampedImages { .. } => Version::HISTORIES,
@@ -282,6 +285,8 @@ pub(crate) enum Route {
     Barrier,
     /// The same as `Home`, and the call follows these entries.
     HomeAfter(Vector),
+    /// `Final` for a quorum read. The sender takes the reply only while it is this incarnation and has voted in no later term.
+    Read { term: Term, after: Vector, reader: Origin },
 }
 
 impl Route {

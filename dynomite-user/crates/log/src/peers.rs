@@ -29,6 +29,7 @@ struct Peer {
     heard: Option<Moment>,
     report: Report,
     reported: Option<Moment>,
+    called_at: Option<Moment>,
     /// When its host has last refused a connection, so that no process was running there.
     refused_at: Option<Moment>,
 }
@@ -87,6 +88,15 @@ impl Peers {
 
     pub fn hear_piece(&mut self, id: NodeId, now: Moment) {
         self.peers.entry(id).or_default().piece_at = Some(now);
+    }
+
+    pub fn on_call(&mut self, id: NodeId, now: Moment) {
+        self.peers.entry(id).or_default().called_at = Some(now);
+    }
+
+    /// Returns true if the clients of a node use this replica.
+    pub fn has_called(&self, id: NodeId, now: Moment) -> bool {
+        self.peers.get(&id).is_some_and(|peer| is_recent(peer.called_at, now))
     }
 
     pub fn set_load(&mut self, id: NodeId, load: Load) {

@@ -17,8 +17,8 @@
 //! |---|---|
 //! | `batches`, `flight`, `session`, `pace`, `limits` | plans a batch, and handles its replies; chooses its time and its size |
 //! | `apply`, `restores`, `insertions`, `lives`, `steps` | the commands for entries and images of other replicas, and their replies |
-//! | `execute`, `scripts`, `libraries`, `markers` | the other parts of a batch: calls, and the marker |
-//! | `held`, `void` | replies that wait for a majority, and decisions that never get one |
+//! | `job`, `execute`, `scripts`, `libraries`, `markers` | the other parts of a batch: calls, and the marker |
+//! | `held`, `open_keys`, `void` | replies that wait for a majority, and decisions that never get one |
 //! | `streams`, `delivery`, `truncation` | receives entries, and drops them |
 //! | `reduction`, `backlog`, `bridge` | keeps what an absent replica lacks; gives it the entries, or takes it past them |
 //! | `lacking`, `eviction` | keeps decisions from keys that the datastore lacks |
@@ -51,6 +51,7 @@ mod flush;
 mod held;
 mod image_rate;
 mod insertions;
+mod job;
 mod lacking;
 mod late_deletions;
 mod libraries;
@@ -59,6 +60,7 @@ mod lives;
 mod losses;
 mod markers;
 mod observe;
+mod open_keys;
 mod outside_flushes;
 mod pace;
 mod readings;
@@ -101,7 +103,7 @@ use crate::scan::START;
 use crate::store::Store;
 use crate::view::View;
 pub use ending::{Left, Remainder};
-pub use execute::Job;
+pub use job::{Job, RemoteCaller};
 pub use late_deletions::WRITTEN_LATER;
 
 #[derive(Clone)]
@@ -234,8 +236,9 @@ impl Replica {
             Message::VoteAfter { term, origin, entries } => {
                 self.election.on_vote(Voter(from, origin), (term, false), entries, &mut self.store, cx);
             }
-            Message::Append(append) if append.base.stream == self.stream.origin() => {}
-            Message::Append(append) => self.election.on_append(from, append, cx),
+            Message::Append(append) | Message::QuietAppend(append) if append.base.stream == self.stream.origin() => {}
+            Message::Append(append) => self.election.on_append(from, append, false, cx),
+            Message::QuietAppend(append) => self.election.on_append(from, append, true, cx),
             Message::Appended(appended) => self.election.on_appended(from, appended),
             Message::Heartbeat { term, round } => self.election.on_heartbeat(from, term, round, cx),
             Message::HeartbeatReply { term, round, origin } => {
@@ -273,10 +276,11 @@ impl Replica {
         if !self.session.flight().is_some_and(flight::Flight::decides) {
             self.election.change_voters(&self.store, cx);
         }
-        self.election.advance(&mut self.store, cx);
+        self.election.advance(self.demand(cx.now), &mut self.store, cx);
         if self.election.led_term().is_some() {
             let fitness = if self.lags(cx) { fitness.min(Fitness::Behind) } else { fitness };
-            self.election.hand_over(fitness, &self.store, cx);
+            let is_writing = self.session.flight().is_some_and(|flight| flight.decides() || flight.has_writes);
+            self.election.hand_over(fitness, is_writing, &self.store, cx);
         }
         self.take_void(cx);
         let is_clean = self.is_clean();
@@ -304,6 +308,7 @@ impl Replica {
             return;
         }
         self.streams.review_soon();
+        self.election.review_succession(&self.store, cx);
         self.mark_position(cx);
         self.truncate(cx);
         self.settle_unanswerable(cx);

@@ -8,30 +8,29 @@ mod applying;
 mod choice;
 mod deadlines;
 mod division;
+mod outcomes;
 mod remote;
 mod resting;
 mod task;
 mod waits;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use dynomite_base::Moment;
 use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::{PopFrom, Replay, ScriptUse};
 
 use crate::batch::each_request;
 use crate::call::{Call, Caller, Failure, Outcome, Replies};
-use crate::context::{Context, Event};
+use crate::context::Context;
 use crate::effect::name_in;
 use crate::fault::Fault;
-use crate::health;
-use crate::message::{Message, Route, WaitStep};
+use crate::message::Route;
 use crate::outbox::Load;
 use crate::position::{NodeId, Vector};
-use crate::replica::{Job, Replica};
+use crate::replica::{Job, RemoteCaller, Replica};
+use crate::version::Version;
 use acknowledged::Acknowledged;
 use choice::{Choice, choose};
 use resting::Resting;
@@ -40,8 +39,6 @@ pub use waits::ends_a_wait;
 
 /// Calls that wait are routed again so often.
 pub const RETRY_PERIOD: Duration = Duration::from_millis(10);
-/// A reply waits so long for this node's datastore to apply the call's entry.
-const APPLY_TIME: Duration = Duration::from_secs(1);
 const NOTHING: &[u8] = b"*-1\r\n";
 const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 
@@ -85,7 +82,7 @@ fn digests(call: &Call) -> Vec<Sha> {
 }
 
 fn replies(frame: &'static [u8]) -> Outcome {
-    Ok(Replies { frames: Bytes::from_static(frame), guards: Vec::new() })
+    Ok(Replies::of(frame))
 }
 
 impl Router {
@@ -135,6 +132,10 @@ impl Router {
         replica: Option<&Replica>,
         cx: &mut Context,
     ) {
+        let (route, reader) = match route {
+            Some(Route::Read { term, after, reader }) => (Some(Route::Final { term, after }), Some(reader)),
+            route => (route, None),
+        };
         let texts = std::mem::take(&mut call.scripts);
         if !texts.is_empty() && digests(&call).iter().any(|digest| cx.recorder.find(digest).is_none()) {
             texts.iter().for_each(|text| _ = cx.recorder.remember(text));
@@ -154,6 +155,7 @@ impl Router {
             call: call.into(),
             sender,
             route,
+            reader,
             since: cx.now,
             deadline,
             state,
@@ -222,6 +224,11 @@ impl Router {
             }
             choice => choice,
         };
+        if task.is_acknowledged_here() {
+            let is_read = matches!(choice, Choice::Final(_, Some(_))) && !task.call.has_writes;
+            let reader = replica.filter(|_| is_read && cx.version >= Version::HISTORIES);
+            task.reader = reader.map(|replica| replica.election().origin());
+        }
         let (to, route, term) = match choice {
             Choice::Wait(failure) => {
                 self.has_waiting = true;
@@ -230,8 +237,10 @@ impl Router {
             Choice::Refuse => return self.finish(number, Err(Failure::NoReplica), Vector::default(), cx),
             Choice::Bounce => return self.bounce(number, cx),
             Choice::Execute(term) => {
-                let tag = match (&task.route, task.sender) {
-                    (Some(Route::Final { .. }), Sender::Node(_, id)) => Some(id),
+                let caller = match (&task.route, task.sender) {
+                    (Some(Route::Final { .. }), Sender::Node(node, id)) => {
+                        Some(RemoteCaller { node, id, reader: task.reader })
+                    }
                     _ => None,
                 };
                 let (call, since, deadline) = (task.call.clone(), task.since, task.deadline);
@@ -239,7 +248,7 @@ impl Router {
                     task: number,
                     call,
                     term,
-                    tag,
+                    caller,
                     after,
                     since,
                     deadline,
@@ -248,139 +257,14 @@ impl Router {
                 });
                 return task.state = State::Here;
             }
-            Choice::Final(to, term) => (to, Route::Final { term: term.unwrap_or_default(), after }, term),
+            Choice::Final(to, term) => match term.zip(task.reader) {
+                Some((term, reader)) => (to, Route::Read { term, after, reader }, Some(term)),
+                None => (to, Route::Final { term: term.unwrap_or_default(), after }, term),
+            },
             Choice::Home(to) if task.call.barrier.is_some() => (to, Route::Barrier, None),
             Choice::Home(to) => (to, Route::home(after, cx.version), None),
         };
         self.send(number, to, route, term.zip(replica.map(|replica| replica.store().skips())), cx);
-    }
-
-    fn close(&mut self, number: u64, cx: &mut Context) -> Option<Task> {
-        let task = self.tasks.remove(&number)?;
-        if let State::Sent { id, .. } = task.state {
-            self.sent.remove(&id);
-        }
-        if let Some(blocking) = &task.blocking {
-            cx.waiters.remove(number, &blocking.keys);
-            self.resting.remove(number);
-            task.call.wait.into_iter().for_each(|wait| _ = self.clients.remove(&(wait.client, number)));
-        }
-        if let Sender::Node(node, id) = task.sender
-            && self.waits.get(&(node, id)) == Some(&number)
-        {
-            self.waits.remove(&(node, id));
-        }
-        Some(task)
-    }
-
-    fn finish(&mut self, number: u64, outcome: Outcome, applied: Vector, cx: &mut Context) {
-        let Some(task) = self.close(number, cx) else { return };
-        if outcome.is_ok() && task.call.has_writes && task.is_acknowledged_here() {
-            self.acknowledged.add(task.call.level, &applied);
-        }
-        // The client learns the cause that its operator can remove.
-        let outcome = outcome.map_err(|failure| health::explain(failure, cx));
-        match task.sender {
-            Sender::Worker(caller) => {
-                cx.counts.calls_failed += u64::from(outcome.is_err());
-                cx.out.answers.push((caller, outcome));
-            }
-            Sender::Node(node, id) => {
-                let outcome = outcome.map_err(|failure| failure.in_version(cx.version));
-                self.reply(&task, (node, id), Message::Answer { id, outcome, applied }, cx);
-            }
-        }
-    }
-
-    /// The call was not executed, or may be executed again without harm.
-    fn repeat(&mut self, number: u64, cx: &mut Context) {
-        self.activate(number);
-        let Some(task) = self.tasks.get_mut(&number) else { return };
-        if let State::Sent { id, .. } = std::mem::replace(&mut task.state, State::Waiting(Failure::NoLeader)) {
-            self.sent.remove(&id);
-        }
-        task.blocking.iter_mut().for_each(|blocking| blocking.step = None);
-        self.has_waiting = true;
-        if let Some(Route::Final { .. }) = task.route {
-            self.bounce(number, cx);
-        }
-    }
-
-    /// The call may have been executed, and that does not count.
-    fn repeat_void(&mut self, number: u64, cx: &mut Context) {
-        self.tasks.get_mut(&number).into_iter().for_each(|task| Arc::make_mut(&mut task.call).is_repeated = true);
-        self.repeat(number, cx);
-    }
-
-    /// An attempt has ended.
-    fn on_outcome(
-        &mut self,
-        number: u64,
-        outcome: Outcome,
-        applied: Vector,
-        replica: Option<&Replica>,
-        cx: &mut Context,
-    ) {
-        self.activate(number);
-        let Some(task) = self.tasks.get_mut(&number) else { return };
-        let before = std::mem::replace(&mut task.state, State::Parked);
-        if let State::Sent { id, .. } = before {
-            self.sent.remove(&id);
-        }
-        task.blocking.iter_mut().for_each(|blocking| blocking.step = None);
-        if let (State::Sent { to, .. }, Ok(replies), Some(replica)) = (&before, &outcome, replica) {
-            replica.on_remote_read(&task.call, replies, *to, cx);
-        }
-        let is_from_home = matches!(before, State::Sent { is_home: true, .. });
-        if let State::Sent { to, is_home: true, .. } = before {
-            self.acknowledged.on_answer(to, &applied, cx);
-        }
-        if let Some(blocking) = &mut task.blocking {
-            let is_empty = |replies: &Replies| {
-                matches!(&replies.frames[..], b"*-1\r\n" | b"$-1\r\n")
-                    || blocking.has_waited && replies.frames.starts_with(b"-WRONGTYPE")
-            };
-            let goes_on = match &outcome {
-                Ok(replies) => is_empty(replies) && (!is_from_home || blocking.end.is_some() || blocking.is_recalled),
-                // An attempt that may have taken an element ends with an error.
-                Err(failure) => failure.is_transient(),
-            };
-            blocking.has_waited |= outcome.is_ok();
-            match blocking.end(cx.now) {
-                _ if !goes_on => {}
-                Some(end) => return self.finish(number, replies(end), applied, cx),
-                None if outcome.is_err() => return self.repeat(number, cx),
-                None if std::mem::take(&mut blocking.is_recalled)
-                    || blocking.is_woken
-                    || task.call.shard != cx.tokens.id() =>
-                {
-                    return self.dispatch(number, replica, cx);
-                }
-                None => {
-                    self.has_waiting |= blocking.until.is_some();
-                    return waits::tell_sender(task, WaitStep::Parked, cx);
-                }
-            }
-        }
-        if let (Sender::Node(node, id), Some(replica), Ok(_)) = (task.sender, &replica, &outcome)
-            && replica.election().delivers_reply((node, id), &applied, replica.store(), cx)
-        {
-            self.close(number, cx);
-            return cx.calls.on_answer(node, id, &Message::Answer { id, outcome, applied });
-        }
-        let awaits_datastore = task.is_acknowledged_here()
-            && match (task.call.barrier, before) {
-                (Some(_), _) => !is_from_home,
-                (None, State::Sent { .. }) => task.call.has_writes && replica.is_some() && cx.members.is_owner(cx.id),
-                (None, _) => false,
-            };
-        match outcome {
-            Ok(replies) if awaits_datastore => {
-                (task.state, task.deadline) = (State::Applying(replies, applied), cx.now + APPLY_TIME);
-                self.applying.push(number);
-            }
-            outcome => self.finish(number, outcome, applied, cx),
-        }
     }
 
     fn numbers(&self, cx: &mut Context, selects: impl Fn(&Task) -> bool) -> Vec<u64> {
@@ -434,32 +318,7 @@ impl Router {
     /// Handles the replica's events, and the calls whose time has come.
     pub fn advance(&mut self, replica: Option<&mut Replica>, cx: &mut Context) {
         for event in std::mem::take(&mut cx.events) {
-            match event {
-                Event::Done(number, outcome, applied) => {
-                    self.on_outcome(number, outcome, applied, replica.as_deref(), cx);
-                }
-                Event::Returned(number) => self.repeat(number, cx),
-                Event::Voided(number) => self.repeat_void(number, cx),
-                Event::Decided(id, frames, applied) => {
-                    match (self.sent.get(&id).copied(), frames, replica.as_deref()) {
-                        (Some(number), Some(frames), Some(replica)) => {
-                            self.on_outcome(
-                                number,
-                                Ok(Replies { frames, guards: Vec::new() }),
-                                applied,
-                                Some(replica),
-                                cx,
-                            );
-                        }
-                        (Some(number), ..) => {
-                            if let Some(Task { state: State::Sent { decided, .. }, .. }) = self.tasks.get_mut(&number) {
-                                *decided = None;
-                            }
-                        }
-                        _ => {}
-                    }
-                }
-            }
+            self.on_event(event, replica.as_deref(), cx);
         }
         let mut behind_batch = std::mem::take(&mut self.behind_batch);
         behind_batch.sort_unstable();

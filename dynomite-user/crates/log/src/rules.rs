@@ -43,8 +43,18 @@ pub enum Rule {
     Incarnation,
     /// A decision counts when a majority has confirmed it.
     Majority,
+    /// A replica that has returned serves its clients until another one has their writes.
+    Apart,
     /// A read waits until a majority has confirmed its leader.
     ReadRound,
+    /// A follower stands for the confirmations of its own read only as the incarnation that votes.
+    Reader,
+    /// That follower takes the reply only if it has voted in no later term since.
+    LateReply,
+    /// The leader leaves out the confirmations only if the follower asks for that.
+    Requested,
+    /// A read waits for the open decisions that write its keys.
+    OpenKeys,
     /// A replica confirms nothing of a term before the one in which it has voted.
     Fence,
     /// A vote goes only to a replica whose decisions are at least as recent.

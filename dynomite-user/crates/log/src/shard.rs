@@ -61,6 +61,7 @@ impl Shard {
     }
 
     pub fn set_ring(&mut self, ring: Arc<Ring>) {
+        self.cx.view.position = ring.position_of(&self.cx.tokens);
         (self.owners, self.cx.view.ring) = (ring.owners(&self.cx.tokens), ring);
         self.find_members();
     }
@@ -276,7 +277,9 @@ impl Shard {
         }
         let is_busy = self.replica.as_ref().is_some_and(|replica| replica.is_unsettled(&self.cx));
         let soon = collects_until.or(is_busy.then_some(self.cx.now + BUSY_PERIOD));
-        self.wakes_at = self.router.wakes_at().into_iter().chain(soon).fold(self.reports_at, Moment::min);
+        let sends_at = self.replica.as_ref().and_then(|replica| replica.election().sends_at());
+        self.wakes_at =
+            [self.router.wakes_at(), soon, sends_at].into_iter().flatten().fold(self.reports_at, Moment::min);
     }
 
     fn fitness(&self) -> Fitness {

@@ -86,6 +86,7 @@ pub struct Status {
     /// The shards that this node owns, and those that it still has although it no longer owns them.
     pub shards: usize,
     pub shards_held: usize,
+    pub shards_led: usize,
     /// The leader of the first shard. `None`: a shard has no leader.
     pub leader: Option<NodeId>,
     pub term: u64,
@@ -131,7 +132,7 @@ impl Status {
     /// Adds the state of a shard that this node owns.
     pub(crate) fn add(&mut self, shard: Status) {
         self.leader = if self.shards == 0 { shard.leader } else { shard.leader.and(self.leader) };
-        self.shards += 1;
+        (self.shards, self.shards_led) = (self.shards + 1, self.shards_led + shard.shards_led);
         self.obstacle = self.obstacle.take().or(shard.obstacle);
         self.write_refusal = self.write_refusal.take().or(shard.write_refusal);
         self.term = self.term.max(shard.term);

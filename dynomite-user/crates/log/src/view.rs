@@ -23,6 +23,8 @@ pub struct View {
     pub settings: Arc<Settings>,
     pub id: NodeId,
     pub tokens: TokenSet,
+    /// See `Ring::position_of`.
+    pub position: u32,
     /// The version that the cluster uses.
     pub version: Version,
     /// A random number that identifies this process, from the moment at which it has begun to deal with these tokens.
@@ -135,6 +137,11 @@ impl View {
     pub fn has_forerunner(&self) -> bool {
         let mut earlier = self.members.group().take_while(|id| *id != self.id);
         earlier.any(|id| self.peers.report(id, self.now).is_some_and(|report| report.history.is_fed_from_afar))
+    }
+
+    /// Returns 0 for the shard's preferred leader, and `u8::MAX` for a replica that leads only if no other one can.
+    pub fn lead_rank(&self) -> u8 {
+        self.members.lead_rank(self.id, self.position).filter(|_| !self.facts.avoids_lead).unwrap_or(u8::MAX)
     }
 
     /// Returns this node's position among the replicas, by which they take turns.

@@ -243,6 +243,11 @@ impl Writer {
         self.take_output()
     }
 
+    /// The caller cannot perform the output of the last `advance` now, so the next one returns it again.
+    pub fn put_back(&mut self, output: Output) {
+        self.out = output;
+    }
+
     /// Moves the output of a shard to that of the writer.
     fn collect(&mut self, id: u64) {
         let Some(shard) = self.shards.get_mut(&id) else { return };

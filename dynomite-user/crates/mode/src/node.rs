@@ -147,7 +147,7 @@ impl NodeOfLog {
         }
         self.cluster.shared().mode.change_handover(|handover| {
             (handover.is_needed, handover.is_drained) = (status.is_needed, status.is_drained);
-            handover.holds_shards = status.shards_held > 0;
+            (handover.holds_shards, handover.shards_led) = (status.shards_held > 0, status.shards_led);
         });
         self.cluster.shared().mode.set_impairment(status.impairment.clone().map(|one| (one.cause, one.readiness)));
         self.cluster.verifier().set_log_version(status.version.number());

@@ -90,6 +90,7 @@ pub struct Handover {
     pub drains: bool,
     /// Other replicas have all its writes now.
     pub is_drained: bool,
+    pub shards_led: usize,
 }
 
 impl Mode {

@@ -19,6 +19,7 @@ pub struct Switches {
     write_consistency: AtomicU8,
     timeout_factor: AtomicU8,
     read_repairs: AtomicBool,
+    leads: AtomicBool,
     peer_switches: Mutex<PeerSwitches>,
     settings: Mutex<Vec<Setting>>,
 }
@@ -36,6 +37,7 @@ impl Switches {
             write_consistency: AtomicU8::new(write as u8),
             timeout_factor: AtomicU8::new(1),
             read_repairs: AtomicBool::new(read_repairs),
+            leads: AtomicBool::new(true),
             peer_switches: Mutex::default(),
             settings: Mutex::default(),
         }
@@ -86,6 +88,15 @@ impl Switches {
         self.read_repairs()
             && self.read_consistency() > ConsistencyLevel::DcOne
             && self.write_consistency() > ConsistencyLevel::DcOne
+    }
+
+    /// Returns false if the node leads a shard of the log only while no other replica can.
+    pub fn leads(&self) -> bool {
+        self.leads.load(Ordering::Relaxed)
+    }
+
+    pub fn set_leads(&self, leads: bool) {
+        self.leads.store(leads, Ordering::Relaxed);
     }
 
     pub fn command_peers(&self, verb: PeerVerb, name: Option<String>) {

@@ -45,6 +45,9 @@ pub fn text(config: &Config, switches: &Switches, log: &Log, is_kernel_off: bool
     if is_kernel_off {
         lines.push("kernel off".to_owned());
     }
+    if !switches.leads() {
+        lines.push("leadership off".to_owned());
+    }
     for (verb, name) in switches.peer_switches() {
         let verb = if verb == PeerVerb::Down { "down" } else { "up" };
         lines.push(format!("peer {verb} {}", name.unwrap_or_default()));
@@ -76,6 +79,7 @@ pub fn restore(text: &str, config: &Config, switches: &Switches, log: &Log, kern
                 .ok()
                 .filter(|level| *level != u64::from(log.level()))
                 .map(|level| _ = log.set_level(level)),
+            "leadership" => (value == "off").then(|| switches.set_leads(false)),
             "kernel" => kernel.switch(false).ok(),
             "peer" => value.split_once(' ').and_then(|(verb, peer)| {
                 let peer = Some(peer.to_owned()).filter(|peer| !peer.is_empty());

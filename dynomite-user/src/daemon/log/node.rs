@@ -69,6 +69,7 @@ impl Surroundings for ConnectedNode {
         NodeFacts {
             needs_leader: [switches.read_consistency(), switches.write_consistency()] != [ConsistencyLevel::DcOne; 2],
             denies_commands: !datastore.missing_commands().required.is_empty(),
+            avoids_lead: !switches.leads(),
         }
     }
 

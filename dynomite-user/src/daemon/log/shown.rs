@@ -125,6 +125,7 @@ impl Sections for ShownLog {
             Version::NEWEST.number().into(),
         );
         section.gauge("shards", "the shards that this node owns", status.shards as u64);
+        section.gauge("shards_led", "the shards that this node leads", status.shards_led as u64);
         section.gauge(
             "shards_held",
             "shards that this node no longer owns, and has not deleted yet",

@@ -331,9 +331,9 @@ pub(super) impl Worker {
         let Some(client) = self.io.clients.get_mut(index) else { return };
         if let Some(flow) = &mut client.adoption.flow
             && let Some(user) = self.coordinator.user_of(ClientId(index as u32))
-            && let Some(permit) = user.permit()
+            && let Some(permit) = self.coordinator.permit_for_kernel(ClientId(index as u32))
         {
-            flow.set_permit(permit);
+            flow.set_permit(&permit);
             // Another thread may have withdrawn that permit just before.
             if user.is_revoked() { flow.shut() } else { flow.answered() }
         }

@@ -41,7 +41,9 @@ impl Election {
                 return;
             }
         }
-        let Some(rank) = cx.members.group().position(|id| id == cx.id) else { return };
+        let Some(position) = cx.members.group().position(|id| id == cx.id) else { return };
+        let rank =
+            if cx.lead_rank() == u8::MAX { cx.members.group().count() + position } else { cx.lead_rank().into() };
         let due = *self.campaigns_at.get_or_insert(cx.now + TURN * rank as u32);
         if due + if is_fit { Duration::ZERO } else { UNFIT_DELAY } <= cx.now {
             self.campaigns_at = Some(cx.now + RETRY + TURN.mul_f32(2.0 * cx.random.f32()));

@@ -1,15 +1,16 @@
-//! The leader: it proposes decisions, counts confirmations, changes the voters, and hands over.
+//! The leader: it proposes decisions, counts confirmations, and changes the voters.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
 
+use super::succession::Succession;
+use super::thrift::{Demand, Thrift};
 use super::{Election, LEASE, Role};
 use crate::context::Context;
 use crate::entry::{Decision, Entry, Term, Voter};
-use crate::message::{Append, Appended, Content, Fitness, Message};
+use crate::message::{Append, Appended, Content, Message};
 use crate::peers::REPORT_PERIOD;
 use crate::position::{NodeId, Origin, Vector};
 use crate::rules::{Rule, invariant};
@@ -17,8 +18,6 @@ use crate::store::Store;
 use crate::version::Version;
 use crate::view::View;
 
-/// A leader that could serve again gives its successor this long to win.
-const HAND_OVER_TIME: Duration = Duration::from_millis(300);
 /// The leader decides no further write while so many bytes of decisions are not committed.
 const OPEN_BYTES_MAX: usize = 2 << 20;
 
@@ -32,19 +31,20 @@ pub(super) struct Leadership {
     needs_round: bool,
     round_at: Moment,
     has_majority_at: Moment,
-    handed_over_at: Option<Moment>,
-    followers: BTreeMap<NodeId, Follower>,
+    pub(super) succession: Succession,
+    pub(super) followers: BTreeMap<NodeId, Follower>,
+    thrift: Thrift,
     /// The voters that this leader has removed, and that an owner is to replace.
     vacancies: usize,
 }
 
 #[derive(Clone, Default)]
-struct Follower {
-    origin: Origin,
+pub(super) struct Follower {
+    pub(super) origin: Origin,
     /// The last round that it has acknowledged in an append, and the last one in a `Heartbeat`.
     round: u64,
     heartbeat: u64,
-    number: u64,
+    pub(super) number: u64,
     clean: u64,
     /// The last decision, commit and round that were sent.
     sent: (u64, u64, u64),
@@ -55,6 +55,10 @@ struct Follower {
 }
 
 impl Follower {
+    fn progress(&self) -> (u64, u64) {
+        (self.number, self.round)
+    }
+
     /// Returns the last decision that need not be sent. A decision that is still on a slow link is not sent again.
     fn begin_append(&mut self, round: u64, is_heartbeat: bool) -> u64 {
         let (number, is_acknowledged) = (self.expected.0, self.round >= self.expected.1);
@@ -110,8 +114,9 @@ impl Election {
             needs_round: true,
             round_at: cx.now,
             has_majority_at: cx.now,
-            handed_over_at: None,
+            succession: Succession::default(),
             followers: BTreeMap::new(),
+            thrift: Thrift::default(),
             vacancies: 0,
         });
         self.propose_empty(voters, store, cx);
@@ -144,7 +149,7 @@ impl Election {
 
     /// Returns true if the leader has committed the decisions of all earlier terms, and is not about to hand over.
     pub fn is_established(&self, store: &Store) -> bool {
-        matches!(&self.role, Role::Leader(own) if self.committed(store) >= own.opening && own.handed_over_at.is_none())
+        matches!(&self.role, Role::Leader(own) if self.committed(store) >= own.opening && !own.succession.has_begun())
     }
 
     /// Returns a round that begins after this moment.
@@ -152,6 +157,25 @@ impl Election {
         let Role::Leader(own) = &mut self.role else { return u64::MAX };
         own.needs_round = true;
         own.round + 1
+    }
+
+    /// Returns true if the leader and the sender of a read are a majority, so that the read needs no round. A later leader needs the
+    /// vote of one of them, and the sender checks its own when the reply comes.
+    pub fn is_majority_with(&self, node: NodeId, reader: Option<Origin>, view: &View) -> bool {
+        let Role::Leader(own) = &self.role else { return false };
+        let voter = || self.voters().iter().find(|voter| voter.0 == node).map(|voter| voter.1);
+        let reader = match reader {
+            Some(_) if !Rule::Reader.holds() => voter(),
+            None if !Rule::Requested.holds() => own.followers.get(&node).map(|follower| follower.origin),
+            reader => reader,
+        };
+        reader
+            .is_some_and(|one| one != self.origin && self.are_majority([Voter(view.id, self.origin), Voter(node, one)]))
+    }
+
+    /// Returns when a message that waits for company must leave.
+    pub fn sends_at(&self) -> Option<Moment> {
+        if let Role::Leader(own) = &self.role { own.thrift.sends_at() } else { self.acknowledges_at }
     }
 
     pub fn has_confirmed(&self, round: u64) -> bool {
@@ -214,7 +238,7 @@ impl Election {
     }
 
     /// Commits what a majority has confirmed, and sends the news to the followers.
-    pub fn advance(&mut self, store: &mut Store, cx: &mut Context) {
+    pub fn advance(&mut self, demand: Demand, store: &mut Store, cx: &mut Context) {
         let Role::Leader(own) = &mut self.role else { return };
         let is_heartbeat = cx.now.since(own.round_at) >= REPORT_PERIOD;
         if std::mem::take(&mut own.needs_round) || is_heartbeat {
@@ -226,7 +250,7 @@ impl Election {
         let Role::Leader(own) = &self.role else { return };
         let ((round, number), opening) = (self.of_majority(own, store, cx), own.opening);
         // With a single voter a decision is committed at once, and the followers must get it before.
-        self.send_appends(is_heartbeat, store, cx);
+        self.send_appends(is_heartbeat, demand, store, cx);
         if number >= opening && number > self.committed(store) {
             let is_far = |member: &&crate::members::Member| member.datacenter != cx.members.datacenter;
             let far: Vec<NodeId> = cx.others().filter(is_far).map(|member| member.id).collect();
@@ -238,7 +262,7 @@ impl Election {
             self.commit_to(number, store, cx);
             far.into_iter()
                 .for_each(|id| _ = cx.send_if_heard(id, Message::Entries { entries: entries.clone(), more: None }));
-            self.send_appends(false, store, cx);
+            self.send_appends(false, demand, store, cx);
         }
         let Role::Leader(own) = &mut self.role else { return };
         if round > own.confirmed_round {
@@ -249,7 +273,7 @@ impl Election {
         }
     }
 
-    fn send_appends(&mut self, is_heartbeat: bool, store: &Store, cx: &mut Context) {
+    fn send_appends(&mut self, is_heartbeat: bool, demand: Demand, store: &Store, cx: &mut Context) {
         let (committed, last, own_id) = (self.committed(store), self.position(store).1, cx.id);
         let Role::Leader(own) = &self.role else { return };
         let commits_itself = |id| {
@@ -260,8 +284,19 @@ impl Election {
         let group = cx.members.group().filter(|id| *id != own_id).map(|id| (id, commits_itself(id)));
         let group: smallvec::SmallVec<[(NodeId, bool); 4]> = group.collect();
         let Role::Leader(own) = &mut self.role else { return };
+        let spare = own.thrift.spare_follower(&group, |id| own.followers.get(&id).map(Follower::progress), demand, cx);
         for (id, commits_itself) in group {
             let follower = own.followers.entry(id).or_default();
+            let has_news = (follower.sent.0, follower.sent.2) != (last, own.round);
+            if spare == Some(id) && !is_heartbeat && own.thrift.postpones(has_news, committed, cx.now) {
+                continue;
+            }
+            // An append has only open decisions, and those that have waited may be committed by now.
+            if let Some(before) = own.thrift.end_wait(id).filter(|before| follower.sent.0.max(*before) < committed) {
+                let numbers = follower.sent.0.max(before) + 1..=committed;
+                let entries = numbers.filter_map(|number| store.get(self.base.stream, number).cloned()).collect();
+                cx.send_if_heard(id, Message::Entries { entries, more: None });
+            }
             // The appends since the last heartbeat may wait in a backlog, in either direction.
             if is_heartbeat
                 && follower.round < follower.sent.2
@@ -285,7 +320,9 @@ impl Election {
                 previous: (previous, before.unwrap_or(self.base.term)),
                 entries: self.proposed.range(skipped..).cloned().collect(),
             };
-            if cx.send_if_heard(id, Message::Append(Box::new(append))) {
+            let is_quiet =
+                demand == Demand::Delivered && commits_itself && !is_heartbeat && cx.version >= Version::HISTORIES;
+            if cx.send_if_heard(id, if is_quiet { Message::QuietAppend } else { Message::Append }(Box::new(append))) {
                 follower.sent = (last, committed, own.round);
             }
         }
@@ -340,24 +377,5 @@ impl Election {
             }
             self.propose_empty(Some(voters.to_vec()), store, cx);
         }
-    }
-
-    /// A leader asks a follower with all decisions to stand for election, if that one can serve better.
-    pub fn hand_over(&mut self, fitness: Fitness, store: &Store, cx: &mut Context) {
-        let Role::Leader(own) = &self.role else { return };
-        if own.handed_over_at.is_some_and(|at| cx.now.since(at) < HAND_OVER_TIME) {
-            return;
-        }
-        let last = self.position(store).1;
-        let succeeds = |(id, follower): &(&NodeId, &Follower)| {
-            fitness < Fitness::Fit && follower.number == last && self.counts(Voter(**id, follower.origin))
-        };
-        let followers = own.followers.iter().rev().filter(succeeds).map(|(id, _)| (cx.peers.fitness(*id, cx.now), *id));
-        let successor =
-            followers.filter(|(theirs, _)| *theirs > fitness).max_by_key(|(theirs, _)| *theirs).map(|(_, id)| id);
-        if let Role::Leader(own) = &mut self.role {
-            own.handed_over_at = successor.map(|_| cx.now);
-        }
-        successor.into_iter().for_each(|id| cx.send(id, Message::HandOver { term: self.voted }));
     }
 }

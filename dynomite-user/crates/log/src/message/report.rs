@@ -99,6 +99,8 @@ pub(crate) struct History {
     pub is_fed_from_afar: bool,
     /// Its clock has been ahead, so its datastore may lack the keys that expire up to this second. 0 stands for no such time.
     pub ahead_until: u64,
+    /// See `View::lead_rank`.
+    pub lead_rank: u8,
 }
 
 /// The files from which a replica has started.

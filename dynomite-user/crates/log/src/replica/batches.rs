@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Replica;
-use super::execute::{Job, Running};
 use super::flight::Flight;
+use super::job::{Job, Running};
 use crate::batch::{Batch, Frames, Progress};
 use crate::call::{Failure, Replies};
 use crate::context::{Context, Event};
@@ -311,8 +311,6 @@ impl Replica {
         answers: &[Replies],
         cx: &mut Context,
     ) {
-        /// Longer replies are not repeated in a decision.
-        const REPLIES_BYTES_MAX: usize = 16 << 10;
         cx.counts.entries_made += 1;
         self.check_own_sources(flight, &effects, cx);
         if self.wants_keys() {
@@ -326,11 +324,7 @@ impl Replica {
         seen.set(stream, number - 1);
         let is_awaited_everywhere = flight.jobs.iter().any(Running::is_awaited_everywhere);
         let call = |(job, replies): (&Running, &Replies)| {
-            let is_short = replies.frames.len() <= REPLIES_BYTES_MAX && replies.guards.is_empty();
-            Some((
-                job.tag()?,
-                (is_short && !job.is_awaited_everywhere() && !job.is_repeated_write()).then(|| replies.frames.clone()),
-            ))
+            Some((job.tag()?, job.is_answered_by_decision(replies).then(|| replies.frames.clone())))
         };
         let calls = flight.jobs.iter().zip(answers).filter_map(call).collect();
         let decision = Some(Decision { term, voters: None, calls, is_awaited_everywhere });

@@ -16,8 +16,8 @@ use dynomite_protocol::resp::learned;
 use dynomite_protocol::{Database, Kind, Request, Routing, Stateful};
 
 use super::Replica;
-use super::execute::Job;
 use super::flight::Flight;
+use super::job::Job;
 use super::readings::Reading;
 use crate::batch::{Frames, each_request};
 use crate::call::{Call, Replies, needs_leader};

@@ -2,11 +2,9 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dynomite_base::Moment;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::resp::{encode, transaction, trimming};
@@ -16,14 +14,14 @@ use super::Replica;
 use super::eviction::Search;
 use super::flight::Flight;
 use super::flush::{flushed_by, logged_first};
+use super::job::{Job, Running};
 use super::observe::{Observed, plan_command};
 use super::scripts::{Scripts, in_own_database};
 use crate::batch::Frames;
-use crate::call::{Call, Failure, Level, Replies};
+use crate::call::{Call, Failure, Replies};
 use crate::context::{Context, Event};
 use crate::effect::forms::{Form, write_flush};
 use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer, move_into, name_in};
-use crate::entry::Term;
 use crate::message::Trouble;
 use crate::position::Vector;
 use crate::recorder::{self, Target};
@@ -33,34 +31,6 @@ use crate::view::View;
 /// A batch takes no further call beyond these sizes.
 const COMMANDS_MAX: usize = 4096;
 const BYTES_MAX: usize = 8 << 20;
-
-/// A call that this replica is to execute.
-#[derive(Clone)]
-pub struct Job {
-    pub task: u64,
-    pub call: Arc<Call>,
-    /// The term whose leader decides it. `None`: it makes a plain entry.
-    pub term: Option<Term>,
-    /// The id by which another node knows the call.
-    pub tag: Option<u64>,
-    pub after: Vector,
-    pub since: Moment,
-    pub deadline: Moment,
-    pub search: Search,
-    /// It fails in this way if it is not executed in time.
-    pub failure: Failure,
-}
-
-/// A job in a batch.
-#[derive(Clone)]
-pub struct Running {
-    pub job: Job,
-    requests: Vec<Planned>,
-    commands: Range<usize>,
-    pub is_awaited: bool,
-    /// See `Scripts::is_repeatable`.
-    is_repeatable: bool,
-}
 
 #[derive(Clone)]
 pub(super) enum Planned {
@@ -98,32 +68,6 @@ pub(super) enum Planned {
     Exec,
 }
 
-impl Running {
-    pub fn task(&self) -> u64 {
-        self.job.task
-    }
-
-    pub fn tag(&self) -> Option<u64> {
-        self.job.tag
-    }
-
-    pub fn commands(&self) -> usize {
-        self.commands.len()
-    }
-
-    pub fn has_writes(&self) -> bool {
-        self.job.call.has_writes
-    }
-
-    pub fn is_repeated_write(&self) -> bool {
-        self.job.call.is_repeated && self.has_writes()
-    }
-
-    pub fn is_awaited_everywhere(&self) -> bool {
-        self.job.call.level == Level::Everywhere && self.has_writes()
-    }
-}
-
 impl Replica {
     /// Returns true if the datastore has all decisions, so that the leader may execute the next one.
     pub(super) fn may_decide(&self, flight: &Flight) -> bool {
@@ -143,7 +87,8 @@ impl Replica {
             (flight.batch.count(), flight.batch.bytes() + if may_decide { self.election.room() } else { 0 });
         for _ in 0..jobs.len() {
             let Some(job) = jobs.pop_front() else { break };
-            if job.term.is_some() && job.term != self.election.led_term() {
+            let is_for_successor = job.term.is_none() && job.call.needs_leader && self.election.yields(cx.now);
+            if job.term.is_some() && job.term != self.election.led_term() || is_for_successor {
                 cx.events.push(Event::Returned(job.task));
                 continue;
             }
@@ -435,7 +380,7 @@ impl Replica {
             if lacks_script && running.is_repeatable && running.is_awaited && recorded == recorded_before {
                 returned.push(running.task());
             } else {
-                answers.push(Replies { frames: out.into(), guards });
+                answers.push(Replies { guards, ..Replies::of(out) });
             }
         }
         flight.jobs.retain(|running| !returned.contains(&running.task()));

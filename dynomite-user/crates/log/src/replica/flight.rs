@@ -8,8 +8,8 @@ use dynomite_protocol::Database;
 use dynomite_protocol::resp::repair::Sha;
 
 use super::audit::Inquiry;
-use super::execute::Running;
 use super::insertions::Insertions;
+use super::job::Running;
 use super::outside_flushes::FlushCheck;
 use super::readings::Reading;
 use super::steps::Step;

@@ -12,8 +12,9 @@ use dynomite_protocol::resp::encode;
 use dynomite_protocol::{Database, Request};
 
 use super::Replica;
-use super::execute::{Job, written_keys};
+use super::execute::written_keys;
 use super::flight::Flight;
+use super::job::Job;
 use super::readings::Reading;
 use super::steps::Step;
 use crate::batch::each_request;
@@ -288,7 +289,8 @@ impl Replica {
         };
         seen.set(origin, number - 1);
         let is_awaited_everywhere = job.call.level == crate::call::Level::Everywhere;
-        let calls = job.tag.map(|tag| (tag, (!is_awaited_everywhere).then(|| reply.clone()))).into_iter().collect();
+        let calls =
+            job.caller.map(|caller| (caller.id, (!is_awaited_everywhere).then(|| reply.clone()))).into_iter().collect();
         let decision = job.term.map(|term| Decision { term, voters: None, calls, is_awaited_everywhere });
         let (micros, shard) = (cx.next_stamp(), cx.tokens.id());
         let entry = Entry { origin, number, micros, shard, seen, decision, effects: effects.into() };

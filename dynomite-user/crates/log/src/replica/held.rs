@@ -1,19 +1,17 @@
 //! Replies and images that contain decisions. They leave when the fate of these decisions is known.
 
-use std::collections::HashSet;
-
 use bytes::Bytes;
 use dynomite_base::Moment;
 
 use super::Replica;
-use super::execute::Job;
 use super::flight::Flight;
+use super::job::Job;
 use crate::call::{Level, Replies};
 use crate::context::{Context, Event};
-use crate::effect::{Effect, Kind};
+use crate::election::Demand;
 use crate::entry::{Entry, Term};
 use crate::marker::Executed;
-use crate::message::{Image, Message, ReplicaReport};
+use crate::message::{Message, ReplicaReport};
 use crate::position::{NodeId, Vector};
 use crate::rules::{Rule, invariant};
 use crate::view::View;
@@ -24,6 +22,8 @@ pub struct Held {
     decision: Option<(Executed, Fate)>,
     /// For a read: a majority must confirm this round, or another leader may have decided something newer.
     round: Option<(Term, u64)>,
+    /// The decision carries the reply to its sender.
+    is_delivered: bool,
     is_awaited_everywhere: bool,
     is_repeated_write: bool,
     deadline: Moment,
@@ -52,20 +52,41 @@ impl Replica {
             let entries =
                 flight.entry.map_or_else(|| self.applied.clone(), |(stream, number)| Vector::of(stream, number));
             let done =
-                |(job, replies): (&super::execute::Running, _)| Event::Done(job.task(), Ok(replies), entries.clone());
+                |(job, replies): (&super::job::Running, _)| Event::Done(job.task(), Ok(replies), entries.clone());
             return cx.events.extend(flight.jobs.iter().zip(answers).map(done));
         };
-        let round = (!flight.has_writes).then(|| (term, self.election.next_round()));
-        let reached = self.reached(&self.applied);
+        let (open, reached) = (self.open_decision(), self.reached(&self.applied));
+        let (mut open_keys, mut round) = (None, None);
         for (running, replies) in flight.jobs.iter().zip(answers) {
+            let Job { call, caller, .. } = &running.job;
+            let decision = open.filter(|last| {
+                call.has_writes
+                    || Rule::OpenKeys.holds()
+                        && self.may_show(open_keys.get_or_insert_with(|| self.open_keys(*last)), call)
+            });
+            // The commit of the batch's own decision shows as much as a round.
+            let is_confirmed = flight.has_writes && decision.is_some()
+                || caller
+                    .is_some_and(|one| !call.has_writes && self.election.is_majority_with(one.node, one.reader, cx));
+            let shown = if decision.is_some() { reached.clone() } else { self.available_part(&reached) };
             self.held.push_back(Held {
-                decision: self.open_decision().zip(Some(Fate::Open)),
-                round,
+                decision: decision.zip(Some(Fate::Open)),
+                round: (!is_confirmed).then(|| (term, *round.get_or_insert_with(|| self.election.next_round()))),
+                is_delivered: flight.has_writes && decision.is_some() && running.is_answered_by_decision(&replies),
                 is_awaited_everywhere: running.is_awaited_everywhere(),
                 is_repeated_write: running.is_repeated_write(),
                 deadline: running.job.deadline,
-                release: Release::Answer(running.task(), replies, reached.clone()),
+                release: Release::Answer(running.task(), replies, shown),
             });
+        }
+    }
+
+    pub(super) fn demand(&self, now: Moment) -> Demand {
+        let is_met = |held: &Held| held.is_delivered || held.decision.is_none() && held.round.is_none();
+        match self.election.led_term().is_some() && self.has_steady_load(now) {
+            true if self.held.iter().all(is_met) => Demand::Delivered,
+            true => Demand::Steady,
+            false => Demand::Light,
         }
     }
 
@@ -73,10 +94,11 @@ impl Replica {
     pub(super) fn hold_until_applied(&mut self, job: &Job, entry: &Entry, frames: Bytes) {
         let decision =
             entry.term().map(|term| (Executed { stream: entry.origin, term, number: entry.number }, Fate::Open));
-        let replies = Replies { frames, guards: Vec::new() };
+        let replies = Replies::of(frames);
         self.held.push_back(Held {
             decision,
             round: None,
+            is_delivered: false,
             is_awaited_everywhere: job.call.level == Level::Everywhere,
             is_repeated_write: false,
             deadline: job.deadline,
@@ -90,7 +112,8 @@ impl Replica {
     pub(super) fn send_when_committed(&mut self, to: NodeId, mut message: Message, deadline: Moment, cx: &mut Context) {
         let mut open = self.open_decision();
         if let (Some(last), Message::Images { images, taken, .. }) = (open, &mut message)
-            && !self.may_have_written(last, images)
+            && let written = self.open_keys(last)
+            && !images.iter().any(|image| written.may_include(&image.key))
         {
             taken.meet(self.store.logged());
             open = None;
@@ -103,6 +126,7 @@ impl Replica {
                 self.held.push_back(Held {
                     decision: decision.zip(Some(Fate::Open)),
                     round: None,
+                    is_delivered: false,
                     is_awaited_everywhere: false,
                     is_repeated_write: false,
                     deadline,
@@ -110,14 +134,6 @@ impl Replica {
                 });
             }
         }
-    }
-
-    /// Returns true if one of the open decisions up to `last` may have written the key of an image.
-    fn may_have_written(&self, last: Executed, images: &[Image]) -> bool {
-        let keys: HashSet<&[u8]> = images.iter().map(|image| &image.key[..]).collect();
-        let writes = |effect: Effect| effect.head.kind == Kind::Flush || keys.contains(&effect.key[..]);
-        let mut open = self.store.logged().get(last.stream) + 1..=last.number;
-        open.any(|number| self.entry(last.stream, number).is_none_or(|entry| entry.effects().any(writes)))
     }
 
     fn fate(&self, Executed { stream, term, number }: Executed) -> Fate {

@@ -12,7 +12,7 @@ use dynomite_protocol::resp::encode;
 use dynomite_protocol::{Database, Request};
 
 use super::Replica;
-use super::execute::Job;
+use super::job::Job;
 use crate::batch::each_request;
 use crate::call::{Call, needs_leader};
 use crate::dirty::DirtyKey;

@@ -16,8 +16,8 @@ use std::time::Duration;
 use dynomite_base::Moment;
 use dynomite_protocol::resp::arguments::Arguments;
 
-use super::execute::Job;
 use super::flight::Flight;
+use super::job::Job;
 use super::readings::Reading;
 use crate::batch::sizes::{LIMIT_MIN, SAFE_BYTES, Sizes, transaction_bytes};
 use crate::batch::{Batch, Frames};

@@ -30,6 +30,10 @@ impl Pace {
 }
 
 impl Replica {
+    pub fn has_steady_load(&self, now: Moment) -> bool {
+        self.pace.steady_batches == BATCHES && self.pace.idle_for(now) < PAUSE
+    }
+
     /// Returns until when the next batch waits, unless a call needs it.
     pub fn collects_until(&self, now: Moment) -> Option<Moment> {
         let is_routine = self.phase.is_whole() && self.dirty.is_empty() && !self.streams.is_hurried();

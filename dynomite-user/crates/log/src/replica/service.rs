@@ -152,6 +152,7 @@ impl Replica {
                 has_stale_keys: !self.dirty.stale().is_empty() || self.bridge.due_flush().is_some(),
                 is_fed_from_afar: self.streams.is_fed_from_afar(view.now) && self.needs_more(),
                 ahead_until: view.clocks.ahead_until(),
+                lead_rank: view.lead_rank(),
             },
         }
     }
@@ -181,6 +182,7 @@ impl Replica {
             obstacle: why.clone().filter(|_| !self.is_read_only(view)),
             write_refusal: why.filter(|_| self.is_read_only(view)),
             leader: self.election.leader(view),
+            shards_led: self.election.led_term().iter().count(),
             term: self.election.voted().0,
             awaited: self.election.awaited(view).into_iter().chain(self.awaited_witnesses(view)).collect(),
             reduced_percent: (100 * self.reduced.bytes()).div_ceil(room_for_keys(view).max(1)) as u64,

@@ -26,6 +26,18 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 const REPORTS_TIMEOUT: Duration = Duration::from_millis(500);
 /// A replica with data waits so long for another one that still has the entries that it lacks.
 const GAP_TIMEOUT: Duration = Duration::from_secs(1);
+/// A replica that has returned passes its calls on when another one lacks none of its entries that are older than this.
+const SHARED_AFTER: Duration = Duration::from_secs(1);
+
+/// How a replica stands to the others of its datacenter.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Contact {
+    #[default]
+    Close,
+    CutOff,
+    /// It hears them again, but they could not serve its clients, because they lack what those have written meanwhile.
+    Apart,
+}
 
 #[derive(Clone, Default)]
 pub struct Streams {
@@ -46,7 +58,7 @@ pub struct Streams {
     gap_since: Option<Moment>,
     /// Since when the replica catches up, and with which entries.
     catch_up: Option<(Moment, Option<Vector>)>,
-    is_cut_off: bool,
+    contact: Contact,
     /// The entries that the log had at the start, or that the datastore has had before.
     known: Vector,
     /// A client of another datacenter waits for this replica's report on these entries.
@@ -331,11 +343,30 @@ impl Replica {
         self.streams.gap_since = None;
     }
 
+    /// Returns true while the replica serves its calls at `dc_one` as it did when it was cut off.
+    pub fn is_apart(&self) -> bool {
+        self.streams.contact == Contact::Apart
+    }
+
+    /// Returns true if a replica has the writes of this one's stream, apart from the latest.
+    fn has_shared_with(&self, report: &ReplicaReport, view: &View) -> bool {
+        let origin = self.stream.origin();
+        let next = report.applied.get(origin) + 1;
+        let is_recent = |entry: &Arc<Entry>| self.store.age_of(entry, view.now) < SHARED_AFTER;
+        let made = self.store.logged().get(origin);
+        (next > made || self.store.get(origin, next).is_some_and(is_recent)) && !report.history.has_stale_keys
+    }
+
     /// A replica that has returned is read when it has what the others of its datacenter had at its return.
     fn follow_catch_up(&mut self, view: &View) {
         let near = || view.members.group().filter(|id| *id != view.id).map(|id| view.peers.report(id, view.now));
-        let is_cut_off = near().next().is_some() && near().all(|report| report.is_none());
-        if std::mem::replace(&mut self.streams.is_cut_off, is_cut_off) && !is_cut_off {
+        let is_shared = || near().flatten().any(|one| self.has_shared_with(one, view)) || !Rule::Apart.holds();
+        let contact = match self.streams.contact {
+            _ if near().next().is_some() && near().all(|report| report.is_none()) => Contact::CutOff,
+            Contact::CutOff | Contact::Apart if near().next().is_some() && !is_shared() => Contact::Apart,
+            _ => Contact::Close,
+        };
+        if std::mem::replace(&mut self.streams.contact, contact) != Contact::Close && contact == Contact::Close {
             self.streams.begin_catch_up(view.now);
         }
         let Some((since, target)) = &mut self.streams.catch_up else { return };

@@ -47,5 +47,5 @@ fn barrier_outcome(replica: Option<&Replica>, wanted: &Vector, view: &View) -> O
     let replica = replica.filter(|replica| is_current(replica, wanted, view)).ok_or(Failure::NoReplica)?;
     let mut frames = Vec::new();
     encode::integer(replica.untainted_for(view.now).as_micros() as i64, &mut frames);
-    Ok(Replies { frames: frames.into(), guards: Vec::new() })
+    Ok(Replies::of(frames))
 }

@@ -84,7 +84,7 @@ pub fn choose(call: &Call, route: Option<&Route>, replica: Option<&Replica>, vie
         }
     }
     let Some(replica) = replica.filter(|_| own != Fitness::Unable) else { return Choice::Bounce };
-    if !is_decision && !call.needs_leader {
+    if !is_decision && (!call.needs_leader || replica.is_apart()) {
         return Choice::Execute(None);
     }
     let term = is_decision.then_some(replica.election().voted());

@@ -10,6 +10,7 @@ use crate::executed::Arrival;
 use crate::message::{Message, Receipt, Route};
 use crate::position::{NodeId, Vector};
 use crate::replica::Replica;
+use crate::rules::Rule;
 
 /// A node that passes a call on has its answer before the sender's deadline.
 const HOP_TIME: Duration = Duration::from_millis(50);
@@ -18,6 +19,14 @@ const REPEAT_AFTER: Duration = Duration::from_millis(500);
 const SHORT_BYTES: usize = 16 << 10;
 /// A write whose link has broken waits so long for a new link to the same process.
 const RELINK_TIME: Duration = Duration::from_millis(200);
+
+/// Returns true for the reply to a read that may have had no confirmations, if this replica may have helped to elect another leader
+/// since. The deposed one may have executed the read late, for example after a deadline that its successor has extended.
+fn is_too_late(task: &Task, replica: Option<&Replica>) -> bool {
+    let (Some(reader), State::Sent { decided: Some((term, _)), .. }) = (task.reader, &task.state) else { return false };
+    let voter = replica.map(|replica| (replica.election().origin(), replica.election().voted()));
+    voter != Some((reader, *term)) && Rule::LateReply.holds()
+}
 
 impl Router {
     /// `decided` is that of `State::Sent`.
@@ -41,7 +50,7 @@ impl Router {
             .filter(|digest| cx.recorder.find(digest).is_some() && self.scripts_sent.insert((to, *digest)));
         call.scripts = unsent.filter_map(|digest| cx.recorder.find(&digest).cloned()).collect();
         self.calls_sent += 1;
-        let (id, is_home) = (cx.process + self.calls_sent, !matches!(route, Route::Final { .. }));
+        let (id, is_home) = (cx.process + self.calls_sent, !matches!(route, Route::Final { .. } | Route::Read { .. }));
         task.state = State::Sent { to, process: cx.peers.process(to), id, is_home, decided };
         task.unlinked_at = None;
         // A call that waits at another node has no deadline, and would keep all later answers there.
@@ -74,11 +83,13 @@ impl Router {
     pub fn on_message(&mut self, from: NodeId, message: Message, replica: Option<&Replica>, cx: &mut Context) {
         match message {
             Message::Call { .. } => self.on_call(from, message, replica, cx),
-            Message::Answer { id, outcome, applied } => {
-                if let Some(number) = self.sent.get(&id) {
-                    self.on_outcome(*number, outcome, applied, replica, cx);
+            Message::Answer { id, outcome, applied } => match self.sent.get(&id).copied() {
+                Some(number) if self.tasks.get(&number).is_some_and(|task| is_too_late(task, replica)) => {
+                    self.repeat(number, cx);
                 }
-            }
+                Some(number) => self.on_outcome(number, outcome, applied, replica, cx),
+                None => {}
+            },
             Message::Bounce { id, is_repeated } => match self.sent.get(&id).copied() {
                 Some(number) if is_repeated => self.repeat_void(number, cx),
                 Some(number) => self.repeat(number, cx),
@@ -113,6 +124,7 @@ impl Router {
 
     fn on_call(&mut self, from: NodeId, message: Message, replica: Option<&Replica>, cx: &mut Context) {
         let Message::Call { id, mut call, route, receipt } = message else { return };
+        cx.view.peers.on_call(from, cx.view.now);
         call.barrier = (route == Route::Barrier).then_some(Barrier::HERE);
         let arrival = match receipt {
             Some(receipt) if receipt.is_repetition && receipt.receiver != cx.process => return,

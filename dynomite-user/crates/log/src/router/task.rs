@@ -9,7 +9,7 @@ use super::NOTHING;
 use crate::call::{Call, Caller, Failure, Replies};
 use crate::entry::Term;
 use crate::message::{Message, Route, WaitStep};
-use crate::position::{NodeId, Vector};
+use crate::position::{NodeId, Origin, Vector};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Sender {
@@ -41,7 +41,10 @@ pub enum State {
 pub struct Task {
     pub call: Arc<Call>,
     pub sender: Sender,
+    /// It is `Final` for a call that has come as `Route::Read`.
     pub route: Option<Route>,
+    /// The incarnation of that route: the sender's, or this replica's while it waits for the leader's reply.
+    pub reader: Option<Origin>,
     pub since: Moment,
     pub deadline: Moment,
     pub state: State,

@@ -87,7 +87,7 @@ impl Writer {
                 let mut was_blocked = false;
                 self.each(|shard| was_blocked |= shard.router.unblock(client, with_error, &mut shard.cx));
                 let frames = Bytes::from_static(if was_blocked { b":1\r\n" } else { b":0\r\n" });
-                self.out.answers.extend(caller.map(|caller| (caller, Ok(Replies { frames, guards: Vec::new() }))));
+                self.out.answers.extend(caller.map(|caller| (caller, Ok(Replies::of(frames)))));
             }
             Submission::ForgetScripts => self.each(|shard| shard.router.forget_scripts(&mut shard.cx)),
         }

@@ -108,7 +108,7 @@ impl Gather {
                 Reply::Refused => out.append(&mut error(SEVERAL_SHARDS)),
             }
         }
-        Ok(Replies { frames: out.into(), guards: Vec::new() })
+        Ok(Replies { is_unapplied: outcomes.iter().flatten().any(|replies| replies.is_unapplied), ..Replies::of(out) })
     }
 }
 
@@ -134,7 +134,7 @@ mod tests {
     }
 
     fn join(gather: Option<Gather>, outcomes: &[Result<&'static str, Failure>]) -> String {
-        let replies = |frames: &'static str| Replies { frames: frames.into(), guards: Vec::new() };
+        let replies = |frames: &'static str| Replies::of(frames);
         let joined = gather.unwrap().join(outcomes.iter().map(|outcome| outcome.map(replies)).collect());
         String::from_utf8(joined.unwrap().frames.to_vec()).unwrap()
     }

@@ -88,6 +88,10 @@ impl Coordinator {
                     false => self.on_fence(client, request, now, effects).unwrap_or(Admission::RetryLater),
                 });
             }
+            if state.may_overtake_own_write(request) {
+                self.await_own_writes(client, now);
+                return Some(Admission::RetryLater);
+            }
             if logged::exec_waits(state, request, self.topology.epoch()) {
                 state.phase.await_replies();
                 return Some(Admission::RetryLater);

@@ -99,7 +99,7 @@ impl Coordinator {
         } else if self.awaits_fill(request, peers) {
             Route::Unavailable
         } else if request.has_many_keys()
-            && let Some(groups) = self.owner_groups(request, state.level_of(request.command.kind))
+            && let Some(groups) = self.owner_groups(request, state.levels.of(request))
         {
             if split::is_splittable(request.command) {
                 Route::Split(groups)

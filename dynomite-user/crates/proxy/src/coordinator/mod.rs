@@ -24,7 +24,7 @@ use dynomite_base::{Histogram, Moment, Stat, Stats};
 use dynomite_protocol::Databases;
 use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::{Fault, Kind, Protocol, Reply, Request};
-use dynomite_ring::{Partitioner, PeerId, Shards, Token, Topology};
+use dynomite_ring::{Partitioner, PeerId, ReadLevels, Shards, Token, Topology};
 use dynomite_state::{Control, HotCache, PauseScope};
 
 use crate::coordinator::run::Flight;
@@ -59,6 +59,8 @@ pub struct CoordinatorSettings {
     /// Maximum number of requests in progress per worker. Further requests are refused.
     pub outstanding_max: usize,
     pub route: RouteSettings,
+    /// Those of new connections. `None`: no prefix has a level of its own.
+    pub read_levels: Option<Arc<ReadLevels>>,
     /// Times to live are converted to times of expiry if the datastores' clocks agree, so the datastores are asked for
     /// their time.
     pub compares_clocks: bool,
@@ -290,6 +292,7 @@ impl Coordinator {
             Some(Work::Single { .. } | Work::Transaction(_) | Work::Unblocked(_) | Work::Private(_)) => {
                 self.fail(ticket, fault, now, effects);
             }
+            Some(Work::Series { frames: Some(_), .. }) => _ = self.ask_again(ticket, replica, now, effects),
             Some(Work::Series { .. }) => {
                 let mut error = Vec::new();
                 self.write_fault(fault, &mut error);
@@ -314,6 +317,7 @@ impl Coordinator {
         while let Some(ticket) = self.flight.tickets.expired(now) {
             let Some(entry) = self.flight.tickets.get_mut(ticket) else { return };
             match &mut entry.work {
+                &mut Work::Series { frames: Some(_), peer, .. } => self.on_series_stalled(ticket, peer, now, effects),
                 Work::Single { .. } | Work::Series { .. } => {
                     // A series stays expired until each of its requests has failed.
                     let leg = ticket.leg(self.unanswered(ticket).next().unwrap_or(0));

@@ -19,6 +19,7 @@ pub fn coordinator(topology: &str, route: RouteSettings) -> Coordinator {
     let one = ConsistencyLevel::DcOne;
     let control = Arc::new(Control::new(one, one, false, NodeState::Normal));
     let settings = CoordinatorSettings {
+        read_levels: None,
         protocol: Protocol::Resp,
         partitioner: Partitioner::default(),
         redirects: false,

@@ -179,7 +179,7 @@ impl Coordinator {
             }
         };
         let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
-        let level = state.level_of(request.command.kind);
+        let level = state.levels.of(request);
         let led = LeaderRequest::new(self.buffers.copy_of(request.frame), client, level, candidates).blocking();
         let Some(parent) = self.open_fragments(client, request, Join::Led(Box::new(led)), 1, now) else {
             return Admission::Accepted;

@@ -7,6 +7,7 @@ pub(crate) mod console;
 mod databases;
 pub(crate) mod delivery;
 mod fenced;
+pub(crate) mod levels;
 pub(crate) mod node_commands;
 pub(crate) mod operator_commands;
 pub(crate) mod peer_requests;
@@ -24,12 +25,13 @@ use dynomite_protocol::memcache::QuietMode;
 use dynomite_protocol::resp::acl::User;
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::resp3;
-use dynomite_protocol::resp::session::{Mute, Session, Totals};
+use dynomite_protocol::resp::session::{Session, Totals};
 use dynomite_protocol::resp::state::ConnectionState;
-use dynomite_protocol::{Database, Kind, Protocol, Request, kernel_commands, write_error};
-use dynomite_ring::{ConsistencyLevel, PeerId, Token};
+use dynomite_protocol::{Database, Protocol, Request, kernel_commands, write_error};
+use dynomite_ring::{PeerId, Token};
 use dynomite_state::Activity;
 
+use crate::coordinator::clients::levels::Levels;
 use crate::coordinator::clients::reply_queue::ReplyQueue;
 use crate::coordinator::dispatch::logged::LoggedClient;
 use crate::coordinator::effects::{ClientId, Effects};
@@ -70,8 +72,7 @@ impl ClientPhase {
 pub(crate) struct ClientState {
     pub reply_queue: ReplyQueue,
     pub requester: Requester,
-    pub read_level: ConsistencyLevel,
-    pub write_level: ConsistencyLevel,
+    pub levels: Levels,
     pub session: Session,
     pub begun: ConnectionState,
     /// The number that the datastore gave to the client's private connection.
@@ -110,13 +111,6 @@ impl ClientState {
     pub(crate) fn watched_token(&self) -> Option<Token> {
         Some(self.watched).filter(|_| !self.begun.is_first_watch())
     }
-
-    pub(crate) fn level_of(&self, kind: Kind) -> ConsistencyLevel {
-        match kind {
-            Kind::Read => self.read_level,
-            Kind::Write => self.write_level,
-        }
-    }
 }
 
 impl Coordinator {
@@ -130,8 +124,7 @@ impl Coordinator {
         self.clients[index] = Some(ClientState {
             reply_queue: ReplyQueue::default(),
             requester,
-            read_level: self.control.switches.read_consistency(),
-            write_level: self.control.switches.write_consistency(),
+            levels: Levels::of_node(&self.control.switches, &self.settings),
             session: Session::new(id, &self.control.accounts.users()),
             begun: ConnectionState::default(),
             datastore_id: None,
@@ -215,19 +208,6 @@ impl Coordinator {
     pub fn is_unauthenticated(&self, client: ClientId) -> bool {
         let state = self.clients.get(client.0 as usize).and_then(Option::as_ref);
         state.is_some_and(|state| state.requester == Requester::Client && !state.session.is_authenticated())
-    }
-
-    /// Returns the protocol version if the kernel may answer this client's simple reads of local keys. It may not if a
-    /// request needs several replicas or more than a datastore, or if the client's user may send nothing that the kernel
-    /// can check.
-    pub fn kernel_may_answer(&self, client: ClientId) -> Option<Version> {
-        let state = self.clients.get(client.0 as usize)?.as_ref()?;
-        let is_plain = state.requester == Requester::Client
-            && state.begun.is_idle()
-            && state.reply_queue.mute == Mute::Nothing
-            && state.session.suits_kernel();
-        let one_is_enough = self.topology.is_alone() || state.read_level == ConsistencyLevel::DcOne;
-        (is_plain && one_is_enough).then(|| state.session.version())
     }
 
     pub fn user_of(&self, client: ClientId) -> Option<&User> {

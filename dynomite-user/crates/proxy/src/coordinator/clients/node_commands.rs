@@ -13,6 +13,7 @@ use dynomite_protocol::{Expect, Flags, Handler, Kind, Protocol, Request};
 use dynomite_ring::{ConsistencyLevel, HashKind, PeerId};
 use dynomite_state::ClientInfo;
 
+use crate::coordinator::clients::levels::Levels;
 use crate::coordinator::clients::private::Private;
 use crate::coordinator::clients::{ClientState, client_mut};
 use crate::coordinator::effects::{Ask, ClientId, Effects, Outgoing};
@@ -124,8 +125,7 @@ impl Coordinator {
             }
             SessionResult::Reset => {
                 state.reply_queue.mute = Mute::Nothing;
-                state.read_level = self.control.switches.read_consistency();
-                state.write_level = self.control.switches.write_consistency();
+                state.levels = Levels::of_node(&self.control.switches, &self.settings);
                 // In RESP3 a subscriber can publish to itself, and such a message may still be on its way.
                 if is_other_version && state.begun.has_subscriptions() {
                     taken = self.say_hello(client, Private::Reset(reply.clone()), now, effects);
@@ -137,7 +137,7 @@ impl Coordinator {
             SessionResult::Level(text) => {
                 match std::str::from_utf8(text).ok().and_then(|text| text.parse::<ConsistencyLevel>().ok()) {
                     Some(level) => {
-                        (state.read_level, state.write_level) = (level, level);
+                        state.levels = Levels::chosen(level);
                         encode::status("OK", &mut reply);
                     }
                     None => {

@@ -106,6 +106,12 @@ impl ReplyQueue {
         ReplyPosition { client, number }
     }
 
+    /// Reserves a position whose reply the client does not get.
+    pub(crate) fn take_silent(&mut self, client: ClientId) -> ReplyPosition {
+        self.slots.push_back(QueuedReply { token: None, state: ReplyState::Muted(None), info: self.next });
+        ReplyPosition { client, number: self.end() - 1 }
+    }
+
     /// Returns the number of the next position.
     pub(crate) fn end(&self) -> u64 {
         self.head + self.slots.len() as u64

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::run::in_flight::Ticket;
 use crate::coordinator::run::positions::Positions;
-use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work};
+use crate::coordinator::run::{Delivery, ReplyTo, ReplyTransform, RequestState, Work};
 use crate::coordinator::{Coordinator, Effects, Leg};
 
 /// The replies to consecutive requests of one series. None of them is an error.
@@ -101,21 +101,34 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
-        let Some(&mut RequestState {
-            work: Work::Series { ref mut unanswered, .. }, reply_to, transform, started, ..
-        }) = self.flight.tickets.get_mut(ticket)
-        else {
+        if reply.is_error && self.ask_again(ticket, at, now, effects) {
             return;
+        }
+        match self.leave_series(ticket, at) {
+            Some(Delivery { reply_to, transform, started }) => {
+                self.deliver(reply_to, transform, started, reply, now, effects)
+            }
+            None => self.stats.bump(Stat::late_replies),
+        }
+    }
+
+    /// Returns the receiver of one request, unless that has left its series before.
+    #[inline]
+    pub(crate) fn leave_series(&mut self, ticket: Ticket, at: u8) -> Option<Delivery> {
+        let &mut RequestState { work: Work::Series { ref mut unanswered, .. }, reply_to, transform, started, .. } =
+            self.flight.tickets.get_mut(ticket)?
+        else {
+            return None;
         };
         if !unanswered.remove(at) {
-            return self.stats.bump(Stat::late_replies);
+            return None;
         }
         match unanswered.clone().next() {
             None => _ = self.flight.tickets.close(ticket),
             Some(_) => self.flight.without_tickets -= 1,
         }
-        if let ReplyTo::Client(first) = reply_to {
-            self.deliver(ReplyTo::Client(first.later(at)), transform, started, reply, now, effects);
-        }
+        let reply_to =
+            if let ReplyTo::Client(first) = reply_to { ReplyTo::Client(first.later(at)) } else { ReplyTo::Nobody };
+        Some(Delivery { reply_to, transform, started })
     }
 }

@@ -131,7 +131,7 @@ impl Coordinator {
         frame: &[u8],
         effects: &mut impl Effects,
     ) -> Option<Plan> {
-        let (request, level) = (request_of(frame)?, client_mut(&mut self.clients, client)?.level_of(Kind::Write));
+        let (request, level) = (request_of(frame)?, client_mut(&mut self.clients, client)?.levels.write);
         let token = request.key.map(|key| self.token(key));
         let mut plan = self.plan(&request, token, level, Origin::Client, effects);
         let is_possible = match self.awaits_fill(&request, effects) {
@@ -154,7 +154,7 @@ impl Coordinator {
         effects: &mut impl Effects,
     ) {
         let (Some(request), Some(state)) = (request_of(&frame), client_mut(&mut self.clients, client)) else { return };
-        let (level, work) = (state.level_of(Kind::Write), Work::Transaction(shapes));
+        let (level, work) = (state.levels.write, Work::Transaction(shapes));
         let entry = RequestState { reply_to, transform: ReplyTransform::AsIs, kind: Kind::Write, started: now, work };
         // The requests to the replicas have deadlines.
         let ticket = self.flight.open(entry, NO_DEADLINE, now, &mut self.clients);
@@ -338,7 +338,7 @@ impl Coordinator {
         // Without the client the other replicas still need it.
         let client = if let ReplyTo::Client(position) = reply_to { Some(position.client) } else { None };
         let state = client.and_then(|client| client_mut(&mut self.clients, client));
-        let level = state.map_or(ConsistencyLevel::DcOne, |state| state.level_of(Kind::Write));
+        let level = state.map_or(ConsistencyLevel::DcOne, |state| state.levels.write);
         self.flight.tickets.postpone(ticket, NO_DEADLINE, now);
         let by = SmallVec::from_slice(&[Target::vote(by, 0)]);
         let led = self.open_led(

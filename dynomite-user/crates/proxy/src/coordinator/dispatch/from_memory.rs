@@ -93,7 +93,7 @@ impl Coordinator {
         if self.hot_cache.is_empty() {
             return false;
         }
-        let Some(question) = CachedRead::of(request.command).filter(|_| self.memory_may_answer(client)) else {
+        let Some(question) = CachedRead::of(request.command).filter(|_| self.memory_may_answer(client, request)) else {
             return false;
         };
         let is_answered = self.answer_from_memory(client, question, request, now, effects);
@@ -122,7 +122,7 @@ impl Coordinator {
         found.and(self.hot_cache.lifetime(key, now, epoch_micros)).map(|lifetime| (&self.scratch[..], lifetime))
     }
 
-    fn memory_may_answer(&self, client: ClientId) -> bool {
+    fn memory_may_answer(&self, client: ClientId, request: &Request<'_>) -> bool {
         let Some(Some(state)) = self.clients.get(client.0 as usize) else { return false };
         state.requester == Requester::Client
             && state.reply_queue.is_empty()
@@ -131,7 +131,7 @@ impl Coordinator {
             && state.session.database().is_first()
             && state.session.tracking().is_none()
             && state.logged.outstanding == 0
-            && (state.read_level == ConsistencyLevel::DcOne || self.topology.has_one_copy())
+            && (state.levels.of(request) == ConsistencyLevel::DcOne || self.topology.has_one_copy())
             && self.flight.local_datastore.serves(Kind::Read)
             && self.control.datastore.is_readable()
             && !self.flight.local_datastore.is_parking()

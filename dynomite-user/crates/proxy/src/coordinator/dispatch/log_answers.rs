@@ -44,6 +44,7 @@ impl Coordinator {
         let mut state = client_mut(&mut self.clients, run.client).filter(|state| state.session.id() == id);
         if let Some(state) = &mut state {
             state.logged.outstanding -= run.tickets.len();
+            state.logged.is_unapplied |= replies.is_unapplied;
             state.logged.is_blocked &= run.call.wait.is_none();
             let is_watch = run.is_closed
                 && request_of(&run.call.frames)

@@ -4,12 +4,13 @@
 //! A read at `dc_one` goes straight to a datastore, unless its client has a call in progress. Then it follows that call through the
 //! writer. A request that must take the other way than its predecessors waits for their replies.
 
+mod barriers;
 mod waits;
 
 use std::time::Duration;
 
 use dynomite_base::{Moment, Stat};
-use dynomite_log::call::{self, Barrier, Call, Guard, Level, Submission};
+use dynomite_log::call::{self, Call, Guard, Level, Submission};
 use dynomite_protocol::resp::encode::{self, Version};
 use dynomite_protocol::resp::state::Transaction;
 use dynomite_protocol::resp::transaction;
@@ -40,6 +41,8 @@ pub(crate) struct LoggedClient {
     /// It waits in the writer for an element.
     pub is_blocked: bool,
     pub guards: Vec<Guard>,
+    /// This node's datastore may lack one of its acknowledged writes.
+    pub is_unapplied: bool,
     /// It waits for keys of several shards.
     pub(super) turns: Option<Box<Turns>>,
 }
@@ -60,7 +63,8 @@ fn level_of(level: ConsistencyLevel, kind: Kind) -> Level {
 
 impl ClientState {
     pub(super) fn has_one_log_level(&self) -> bool {
-        level_of(self.read_level, Kind::Read) == level_of(self.write_level, Kind::Write)
+        level_of(self.levels.read, Kind::Read) == level_of(self.levels.write, Kind::Write)
+            && !self.levels.has_prefixes()
     }
 }
 
@@ -135,7 +139,7 @@ impl Coordinator {
             Routing::Normal | Routing::OwnRack => {
                 command.kind == Kind::Write
                     || state.logged.outstanding > 0
-                    || state.read_level != ConsistencyLevel::DcOne
+                    || state.levels.of(request) != ConsistencyLevel::DcOne
                     || command.runs_script()
                     || state.watched_token().is_some()
                     || state.session.tracking().is_some()
@@ -242,8 +246,10 @@ impl Coordinator {
         let lanes = self.lanes_of(request);
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         (state.logged.outstanding, state.logged.lanes) = (state.logged.outstanding + 1, lanes);
-        let (level, id) = (level_of(state.level_of(kind), kind), state.session.id());
+        let (level, id) = (level_of(state.levels.of(request), kind), state.session.id());
         let (database, is_cached) = (state.session.database().number(), state.session.tracking().is_some());
+        let reads_by_leader =
+            state.levels.read != ConsistencyLevel::DcOne && !state.levels.has_prefixes() && !is_cached;
         let (is_resp3, is_watching) = (state.session.version() == Version::Resp3, state.watched_token().is_some());
         let (shards, timeout) = (self.shards.get_or_init(|| Shards::of(&self.topology)), self.datastore_timeout());
         let all = (lanes == u64::MAX).then(TokenSet::all);
@@ -259,7 +265,7 @@ impl Coordinator {
         run.call.needs_leader |= needs_leader || is_watching;
         run.call.is_cached |= is_cached;
         run.call.has_scripts |= command.runs_script();
-        (run.call.is_resp3, run.call.database) = (is_resp3, database);
+        (run.call.is_resp3, run.call.database, run.call.reads_by_leader) = (is_resp3, database, reads_by_leader);
         run.call.scripts.extend(text);
         // A function must not run before its library has the recorder.
         run.is_closed = command.has(Flags::CHANGES_FUNCTIONS);
@@ -301,7 +307,7 @@ impl Coordinator {
     fn run_alone(&mut self, client: ClientId, token: Option<Token>, frames: Vec<u8>) -> Option<Prepared> {
         let (tokens, timeout) = (self.tokens_of_shard(token), self.datastore_timeout());
         let state = client_mut(&mut self.clients, client)?;
-        let level = level_of(state.write_level, Kind::Write);
+        let level = level_of(state.levels.write, Kind::Write);
         let mut run = Run { frames, is_closed: true, ..new_run(client, &tokens, level, timeout, Moment(0)) };
         (run.call.needs_leader, run.call.database) = (true, state.session.database().number());
         run.call.is_cached = state.session.tracking().is_some();
@@ -349,11 +355,14 @@ impl Coordinator {
         guards: Vec<Guard>,
     ) -> Option<Prepared> {
         let state = client_mut(&mut self.clients, client)?;
-        let (read_level, is_resp3) =
-            (level_of(state.read_level, Kind::Read), state.session.version() == Version::Resp3);
+        let (levels, is_resp3) = (state.levels.clone(), state.session.version() == Version::Resp3);
+        let mut read_level = Level::One;
         let (mut has_writes, mut has_flush, mut has_scripts, mut scripts) = (false, false, false, Vec::new());
         transaction::each(&frames, |request| {
             has_writes |= request.command.kind == Kind::Write;
+            if !matches!(request.command.routing, Routing::Stateful(_)) {
+                read_level = read_level.max(level_of(levels.of(request), Kind::Read));
+            }
             has_flush |= request.command.has(Flags::WRITES_ALL_KEYS);
             has_scripts |= request.command.runs_script();
             scripts.extend(request.command.runs_script().then(|| self.script_text(request)).flatten());
@@ -382,31 +391,13 @@ impl Coordinator {
         self.lanes.run_for((u64::MAX, tokens.id()), |_| false, || new);
     }
 
-    /// Replies when the datastore of the barrier's peer has every write that a quorum has acknowledged so far.
-    pub(in crate::coordinator) fn log_barrier(
-        &mut self,
-        client: ClientId,
-        barrier: Barrier,
-        reply_to: ReplyTo,
-        now: Moment,
-    ) {
-        let tokens =
-            self.topology.owned_tokens(true).remove(&barrier.peer).unwrap_or_else(|| self.tokens_of_shard(None));
-        let mut run = new_run(client, &tokens, Level::Quorum, self.datastore_timeout(), now);
-        (run.call.barrier, run.is_closed) = (Some(barrier), true);
-        encode::command(&[b"PING"], &mut run.frames);
-        // The id is that of no session. A call of the client's own would let its next writes overtake the read.
-        let id = u64::MAX - 1 - u64::from(client.0);
-        self.submit(Prepared { id, run }, (reply_to, Work::Logged, ReplyTransform::AsIs), now);
-    }
-
     pub(crate) fn reads_by_leader(&self, state: &ClientState) -> bool {
-        self.has_log() && state.read_level != ConsistencyLevel::DcOne
+        self.has_log() && state.levels.read != ConsistencyLevel::DcOne
     }
 
     pub(crate) fn write_level_for_log(&self, client: ClientId) -> Level {
         let state = self.clients.get(client.0 as usize).and_then(Option::as_ref);
-        state.map_or(Level::One, |state| level_of(state.write_level, Kind::Write))
+        state.map_or(Level::One, |state| level_of(state.levels.write, Kind::Write))
     }
 
     /// Returns what the writer must get at the end of this wake-up.

@@ -6,6 +6,7 @@ pub(crate) mod lanes;
 mod log_answers;
 pub(crate) mod logged;
 pub(crate) mod messages;
+mod second_choice;
 pub(crate) mod series;
 pub(crate) mod single;
 
@@ -78,7 +79,7 @@ impl Coordinator {
         };
         let request = as_read.as_ref().unwrap_or(request);
         let Some(state) = client_mut(&mut self.clients, client) else { return };
-        let level = state.level_of(request.command.kind);
+        let level = state.levels.of(request);
         state.has_written |= request.command.kind == Kind::Write;
         let token = self.routing_token(request);
         let mut plan = self.plan(request, token, level, origin, effects);

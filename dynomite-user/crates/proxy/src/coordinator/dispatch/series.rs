@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 use crate::coordinator::classify::Route;
 use crate::coordinator::clients::{client_mut, transform_of};
-use crate::coordinator::run::deadlines::timeout_for;
+use crate::coordinator::run::deadlines::{CLASS_STALLED, STALLED_AFTER, timeout_for};
 use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
 use crate::coordinator::run::positions::Positions;
 use crate::coordinator::run::{ReplyTo, RequestState, Work, fault_of};
@@ -26,6 +26,8 @@ const BYTES_MAX: usize = 32 << 10;
 enum Way {
     Datastore,
     OnlyReplica,
+    /// The replica of this rack serves reads at `dc_one`, and `dispatch::second_choice` asks the others if it fails.
+    FirstReplica,
     Logged,
 }
 
@@ -61,10 +63,15 @@ impl Coordinator {
         let way = match self.classify(client, state, &first, effects) {
             Route::Datastore if !self.has_log() => Way::Datastore,
             Route::OnlyReplica(..) if !self.has_log() => Way::OnlyReplica,
+            Route::Replicas if self.has_log() && first.command.kind == Kind::Read => Way::FirstReplica,
             Route::Logged => Way::Logged,
             _ => return None,
         };
         let (transform, version) = (transform_of(&first, &state.session), state.session.version());
+        if state.may_overtake_own_write(&first) {
+            return None;
+        }
+        let level = state.levels.has_prefixes().then(|| state.levels.of(&first));
         let has_both_kinds = way == Way::Datastore || way == Way::Logged && state.has_one_log_level();
         let mut requests = SmallVec::<[(Request<'_>, Option<Token>); REQUESTS_MAX]>::new();
         let (mut groups, mut rest) = (SmallVec::<[(u32, Positions); 8]>::new(), bytes);
@@ -72,6 +79,8 @@ impl Coordinator {
             && let Some(request) = with_one_key_like(&first, rest, limits)
             && is_simple(request.command)
             && (has_both_kinds || request.command.kind == first.command.kind)
+            && level.is_none_or(|level| state.levels.of(&request) == level)
+            && (way != Way::FirstReplica || request.command.fast)
             && state.session.refusal(&request).is_none()
             && (version == Version::Resp2 || transform_of(&request, &state.session) == transform)
             && let Some((target, token)) = self.target_in_series(way, request.key.unwrap_or_default())
@@ -80,6 +89,7 @@ impl Coordinator {
             match groups.iter_mut().find(|(known, _)| *known == target) {
                 Some((_, positions)) => positions.insert(at),
                 None if way == Way::OnlyReplica && self.is_c(PeerId(target), client.0, effects) => break,
+                None if way == Way::FirstReplica && !self.is_first_choice(PeerId(target), effects) => break,
                 None => groups.push((target, Positions::of(at))),
             }
             rest = &rest[request.frame.len()..];
@@ -100,10 +110,16 @@ impl Coordinator {
         let reply_to = ReplyTo::Client(state.reply_queue.take_all(client, requests));
         let expect = if way == Way::Datastore && version == Version::Resp3 { Expect::Resp3 } else { Expect::Resp };
         for (target, positions) in groups {
-            let peer = if way == Way::OnlyReplica { PeerId(target) } else { PeerId::SELF };
-            let work = Work::Series { peer, lane: client.0, unanswered: positions };
+            let peer = if matches!(way, Way::OnlyReplica | Way::FirstReplica) { PeerId(target) } else { PeerId::SELF };
             let (class, timeout) = timeout_for(&self.settings, &self.control, kind, false, peer != PeerId::SELF);
-            let class = if way == Way::Logged { NO_DEADLINE } else { class };
+            let (class, timeout, frames) = match way {
+                Way::Logged => (NO_DEADLINE, timeout, None),
+                Way::FirstReplica if self.asks_others_after().is_some() => {
+                    (CLASS_STALLED, STALLED_AFTER.min(timeout / 2), Some(bytes[..bytes.len() - rest.len()].into()))
+                }
+                _ => (class, timeout, None),
+            };
+            let work = Work::Series { peer, lane: client.0, unanswered: positions, frames };
             let entry = RequestState { reply_to, transform, kind, started: now, work };
             let ticket = self.open_series(entry, positions, class, now + timeout)?;
             if way == Way::Logged {
@@ -127,7 +143,7 @@ impl Coordinator {
         match way {
             Way::Datastore => Some((0, None)),
             Way::Logged => Some((self.shard_of(key), None)),
-            Way::OnlyReplica => {
+            Way::OnlyReplica | Way::FirstReplica => {
                 let token = self.token(key);
                 Some((snitch::near(&self.topology, token).next()?.0, Some(token)))
             }

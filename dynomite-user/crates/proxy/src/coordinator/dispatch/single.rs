@@ -40,7 +40,7 @@ impl Coordinator {
             _ => self.expect_of(request, client.0),
         };
         let Some(state) = client_mut(&mut self.clients, client) else { return };
-        let level = state.level_of(request.command.kind);
+        let level = state.levels.of(request);
         let context = RequestContext { reply_to, transform, lane: client.0, level, executed: None };
         self.ask_one(request, Target::vote(PeerId::SELF, 0), context, expect, now, effects);
     }
@@ -57,7 +57,7 @@ impl Coordinator {
     ) {
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         let reply_to = ReplyTo::Client(state.reply_queue.take_for(client, Some(token)));
-        let (transform, level) = (transform_of(request, &state.session), state.level_of(Kind::Read));
+        let (transform, level) = (transform_of(request, &state.session), state.levels.of(request));
         let context = RequestContext { reply_to, transform, lane: client.0, level, executed: None };
         self.ask_one(request, Target::vote(owner, 0), context, request.expect(), now, effects);
     }

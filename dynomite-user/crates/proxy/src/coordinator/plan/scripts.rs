@@ -93,8 +93,8 @@ impl Coordinator {
         effects: &impl Effects,
     ) -> Option<Request<'a>> {
         let token = self.token(request.key.filter(|_| replay::is_script(request))?);
-        let levels = client_mut(&mut self.clients, client).map(|state| [state.read_level, state.write_level])?;
-        if levels != [ConsistencyLevel::DcOne; 2] || !self.only_reads(request) {
+        let levels = &client_mut(&mut self.clients, client)?.levels;
+        if !levels.reads_all_at_dc_one() || levels.write != ConsistencyLevel::DcOne || !self.only_reads(request) {
             return None;
         }
         if snitch::near(&self.topology, token).any(|peer| self.is_c(peer, client.0, effects)) {

@@ -149,7 +149,7 @@ impl Coordinator {
         may_serve && effects.is_up(peer) && self.flight.suspects.standing(peer) <= at_worst
     }
 
-    fn suspect(&mut self, peer: PeerId, standing: Standing, now: Moment) {
+    pub(crate) fn suspect(&mut self, peer: PeerId, standing: Standing, now: Moment) {
         self.with_flight(now, &mut (), |flight, cx| flight.suspect(peer, standing, cx));
     }
 

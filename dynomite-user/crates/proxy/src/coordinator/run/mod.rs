@@ -125,7 +125,13 @@ pub(crate) enum Work {
         tokens: SmallVec<[Token; 4]>,
     },
     /// Several requests for one target, or for the log's writer. `reply_to` is that of the first position.
-    Series { peer: PeerId, lane: u32, unanswered: Positions },
+    Series {
+        peer: PeerId,
+        lane: u32,
+        unanswered: Positions,
+        /// The requests of all positions, if other replicas can answer them, too.
+        frames: Option<Box<[u8]>>,
+    },
     /// The frame of a blocking command that is sent inside a transaction, so that it returns at once. There is one leg.
     Unblocked(Vec<u8>),
     /// Several targets, or one with standbys.

@@ -138,7 +138,7 @@ impl Coordinator {
         effects: &mut impl Effects,
     ) {
         let Some(state) = client_mut(&mut self.clients, client) else { return };
-        let level = state.level_of(request.command.kind);
+        let level = state.levels.of(request);
         let health = |peer| self.answers(peer, request.command.kind, Standing::Prompt, effects);
         let plans = route::owner_sets(&self.topology, level, self.settings.route, &health);
         let mut all = route::every_node(&self.topology);

@@ -68,7 +68,7 @@ impl Coordinator {
         effects: &mut impl Effects,
     ) {
         let Some(state) = client_mut(&mut self.clients, client) else { return };
-        let level = state.level_of(request.command.kind);
+        let level = state.levels.of(request);
         self.stats.bump(Stat::split_requests);
         let mut groups = groups.into_iter();
         let split = split::split(request, |_| groups.next().unwrap_or_default());

@@ -541,8 +541,8 @@ fn a_removal_is_not_forgotten_if_another_datacenter_gets_only_a_copy() {
 #[test]
 fn a_connection_with_another_level() {
     let mut world = World::quorum();
-    world.coordinator.clients[0].as_mut().unwrap().read_level = ConsistencyLevel::DcOne;
-    world.coordinator.clients[0].as_mut().unwrap().write_level = ConsistencyLevel::DcOne;
+    world.coordinator.clients[0].as_mut().unwrap().levels.read = ConsistencyLevel::DcOne;
+    world.coordinator.clients[0].as_mut().unwrap().levels.write = ConsistencyLevel::DcOne;
     assert_eq!(world.ask("get k"), "get k");
     assert_eq!(world.reply(0, b"$1\r\nv\r\n"), "=$1\r\nv");
     // The other keys depend on its time.
