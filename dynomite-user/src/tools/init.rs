@@ -13,7 +13,7 @@ use dynomite_base::hex;
 use dynomite_cluster::seeds::list;
 use dynomite_tls::authority;
 
-use self::plan::{FORMAT, Plan, PlannedNode};
+use self::plan::{EVICTION, FORMAT, Plan, PlannedNode, Workload};
 use super::say;
 use crate::admin::status;
 use crate::daemon::{members, state_file};
@@ -33,6 +33,9 @@ pub struct Args {
     /// Create a password for clients and datastores, and a token for operators
     #[arg(long)]
     password: bool,
+    /// What the cluster is for [default: store]
+    #[arg(long, value_enum)]
+    workload: Option<Workload>,
     /// The cluster's name [default: that of the directory, with a random suffix]
     #[arg(long)]
     name: Option<String>,
@@ -59,10 +62,12 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let before = read_plan(&root)?;
     let mut plan = match &before {
         Some(plan) => {
-            let is_same = (!args.tls || plan.tls) && (!args.password || plan.password);
+            let is_same = (!args.tls || plan.tls)
+                && (!args.password || plan.password)
+                && args.workload.is_none_or(|workload| workload == plan.workload);
             ensure!(
                 is_same && args.name.as_ref().is_none_or(|name| *name == plan.name),
-                "--tls, --password and --name cannot change the cluster in {}",
+                "--tls, --password, --workload and --name cannot change the cluster in {}",
                 root.display()
             );
             plan.clone()
@@ -150,7 +155,8 @@ fn new_plan(args: &Args, root: &Path) -> anyhow::Result<Plan> {
             format!("{}-{}", directory.unwrap_or("cluster"), random_hex::<4>()?)
         }
     };
-    Ok(Plan { format: FORMAT, name, tls: args.tls, password: args.password, ..Plan::default() })
+    let workload = args.workload.unwrap_or_default();
+    Ok(Plan { format: FORMAT, name, tls: args.tls, password: args.password, workload, ..Plan::default() })
 }
 
 fn random_hex<const BYTES: usize>() -> io::Result<String> {
@@ -195,6 +201,7 @@ fn node_files(
     members::topology(&config).map_err(joined)?;
 
     let mut files = vec![("dynomite.yml", configuration), ("seeds", seeds.to_owned())];
+    files.extend(plan.evicts().then(|| ("redis.conf", EVICTION.to_owned())));
     for name in SECRETS.into_iter().filter(|_| plan.password) {
         files.push((name, shared(name)?));
     }
@@ -221,6 +228,14 @@ fn report(plan: &Plan, known: usize, is_new: bool, directory: &Path) {
     let new = &plan.nodes[known..];
     for node in new {
         say!("{}/{}  {}", node.datacenter, node.rack, directory.join(&node.host).join("dynomite.yml").display());
+    }
+    if is_new && !plan.options.contains_key("read_consistency") {
+        say!("{}", plan.workload.cost());
+    }
+    if plan.evicts() && !new.is_empty() {
+        say!(
+            "Set maxmemory in each new node's redis.conf, and include that file in the configuration of its datastore."
+        );
     }
     if !plan.nodes.iter().all(PlannedNode::is_local) {
         let others = if is_new { "" } else { ", and each other node's file `seeds` likewise" };

@@ -91,6 +91,24 @@ fn a_new_cluster_with_several_racks_requires_the_log_and_added_hosts_follow_thei
     }
 }
 
+#[test]
+fn a_cache_reads_at_dc_one_and_evicts_and_added_hosts_follow_their_cluster() {
+    for (flag, level, evicts) in [("", "dc_quorum", false), (" --workload cache", "dc_one", true)] {
+        let root = tempfile::tempdir().unwrap();
+        let init = |rest: &str, code| run(Path::new("unused"), &format!("init {} {rest}", root.path().display()), code);
+        assert!(init(&format!("d/r1=a d/r2=b{flag}"), 0).contains(&format!("Reads at {level} ")));
+        init("d/r3=c", 0);
+        for host in ["a", "c"].map(|host| root.path().join(host)) {
+            let file = fs::read_to_string(host.join("dynomite.yml")).unwrap();
+            assert!(file.contains(&format!("read_consistency: {level}\n  write_consistency: dc_quorum\n")), "{file}");
+            let settings = fs::read_to_string(host.join("redis.conf")).unwrap_or_default();
+            assert_eq!(settings.contains("\nmaxmemory-policy allkeys-lru\n"), evicts);
+        }
+        let other = if evicts { "store" } else { "cache" };
+        assert!(init(&format!("d/r3=e --workload {other}"), 1).contains("cannot change the cluster"));
+    }
+}
+
 /// A release must read what earlier ones have stored.
 #[test]
 fn a_cluster_file_of_format_1_gets_a_node() {

@@ -20,6 +20,8 @@ pub struct Plan {
     pub name: String,
     pub tls: bool,
     pub password: bool,
+    #[serde(default, skip_serializing_if = "Workload::is_store")]
+    pub workload: Workload,
     /// Further lines of each configuration, which replace the default ones.
     pub options: BTreeMap<String, String>,
     /// In the order in which they were added.
@@ -33,6 +35,46 @@ pub struct PlannedNode {
     pub host: String,
     pub tokens: Vec<u32>,
 }
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Workload {
+    /// Every read sees the last write, and takes a round trip to the leader
+    #[default]
+    Store,
+    /// The node's own rack answers reads, which may be a moment old; the datastores evict keys
+    Cache,
+}
+
+impl Workload {
+    fn is_store(&self) -> bool {
+        *self == Workload::Store
+    }
+
+    pub fn cost(self) -> &'static str {
+        match self {
+            Workload::Store => {
+                "Reads at dc_quorum see every acknowledged write, and cost a round trip to the leader; \
+                 with --workload cache they are faster, and may be a moment old."
+            }
+            Workload::Cache => {
+                "Reads at dc_one are fast, but may miss another client's last write, and keys are evicted; \
+                 --workload store prevents both, for a round trip to the leader."
+            }
+        }
+    }
+}
+
+/// The settings of the datastore for a cache.
+pub const EVICTION: &str = "\
+# Settings of Redis or Valkey for a cache. Add `include` with the path of this file to the datastore's configuration.
+# Give all datastores the same maxmemory, at most about two thirds of a host's memory.
+maxmemory 1gb
+maxmemory-policy allkeys-lru
+# A restarted datastore gets its keys from another rack.
+save \"\"
+appendonly no
+";
 
 /// The options that depend on the node's place, or on files of `init`.
 const OWN_OPTIONS: [&str; 8] =
@@ -146,6 +188,11 @@ impl Plan {
         }
     }
 
+    /// Returns true if the datastores need `EVICTION`. memcached evicts by itself.
+    pub fn evicts(&self) -> bool {
+        self.workload == Workload::Cache && !self.has_memcached()
+    }
+
     pub fn has_memcached(&self) -> bool {
         self.options.get("data_store").is_some_and(|kind| kind == "1")
     }
@@ -178,7 +225,7 @@ impl Plan {
             ("dyn_listen", format!("{host}:{PEER_PORT}")),
             ("stats_listen", format!("{host}:{STATS_PORT}")),
             ("servers", format!("{datastore}:{}:1", if self.has_memcached() { 11211 } else { 6379 })),
-            ("read_consistency", "dc_quorum".to_owned()),
+            ("read_consistency", if self.workload.is_store() { "dc_quorum" } else { "dc_one" }.to_owned()),
             ("write_consistency", "dc_quorum".to_owned()),
             ("enable_gossip", "true".to_owned()),
             ("fill_empty_datastore", "true".to_owned()),
@@ -207,6 +254,12 @@ impl Plan {
     }
 }
 
+/// Returns true for the value of an option that takes several texts, if it is a list in YAML's brackets.
+fn is_list(name: &str, value: &str) -> bool {
+    let mut rows = config::options::GROUPS.iter().flat_map(|(_, rows)| *rows);
+    value.starts_with('[') && rows.any(|row| row.name == name && matches!(row.kind, config::options::OptionKind::Words))
+}
+
 /// Writes the options of one pool. A name with a dot is an option within a map.
 fn yaml(mut lines: Vec<(&str, String)>) -> String {
     lines.sort_by_key(|(name, _)| name.split_once('.').map(|(map, _)| map));
@@ -216,7 +269,7 @@ fn yaml(mut lines: Vec<(&str, String)>) -> String {
             && value.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_./:,".contains(letter))
             && !value.ends_with(':')
             && !value.eq_ignore_ascii_case("null");
-        let value = if is_plain { value } else { quoted(&value) };
+        let value = if is_plain || is_list(name, &value) { value } else { quoted(&value) };
         let _ = match name.split_once('.') {
             Some((map, name)) if open.replace(map) == Some(map) => writeln!(text, "    {name}: {value}"),
             Some((map, name)) => writeln!(text, "  {map}:\n    {name}: {value}"),
@@ -251,6 +304,16 @@ mod tests {
         assert_eq!((configs[1].kernel.flows_max, &configs[1].tokens), (7, &configs[3].tokens));
         let seeds = dynomite_cluster::seeds::list::parse(Plan::seeds(&plan.nodes).as_bytes()).unwrap();
         assert_eq!((seeds.seeds.len(), seeds.refused), (4, Vec::new()));
+    }
+
+    #[test]
+    fn an_option_with_several_texts_takes_a_list_or_one_text() {
+        for (value, prefixes) in [("['bull:', \"rq:\"]", &["bull:", "rq:"][..]), ("bull:", &["bull:"])] {
+            let mut plan = planned("d/r1=a").unwrap();
+            plan.set(&format!("hash_prefixes={value}")).unwrap();
+            let text = plan.configuration(&plan.nodes[0], None, Path::new("/a"));
+            assert_eq!(config::check(&text).expect(&text).config.partitioner.prefixes, prefixes);
+        }
     }
 
     #[test]
