@@ -1,5 +1,7 @@
-//! `bench cluster`: the cost of forwarding requests to other nodes. Compares our nodes with C Dynomite nodes in the
+//! `bench cluster`: the cost of replicating and forwarding requests. Compares our nodes with C Dynomite nodes in the
 //! same positions, in front of the same datastores.
+
+mod quorum;
 
 use anyhow::{Context as _, Result, bail};
 use clap::ValueEnum;
@@ -20,6 +22,8 @@ const CLAIMS: Claims = Claims { server: 1, rate_min: Some(0.6), cpu_max: None };
 
 #[derive(Clone, Copy, ValueEnum)]
 pub enum Part {
+    /// The cluster that `init` writes, beside its alternatives
+    Quorum,
     Forwarded,
     Clients,
     Racks,
@@ -31,8 +35,9 @@ pub enum Part {
 
 pub fn run(args: &Args) -> Result<()> {
     machine::raise_open_files()?;
-    let parts = if args.part.is_empty() { Part::value_variants() } else { &args.part };
+    let parts = if args.part.is_empty() { &[Part::Quorum][..] } else { &args.part };
     parts.iter().try_for_each(|part| match part {
+        Part::Quorum => quorum::run(args),
         Part::Forwarded => forwarded(args),
         Part::Clients => cluster_clients(args),
         Part::Racks => replicated(args, "Three racks", &Shape::redis(1, 3, 1)),
@@ -224,16 +229,35 @@ pub fn start_cluster(
     rest: &mut Vec<Node>,
     adjust: impl Fn(usize, NodeOptions) -> NodeOptions,
 ) -> Server {
+    let nodes = start_nodes(shape, datastores, adjust);
+    server_at(name, (nodes, 0), datastores, rest)
+}
+
+fn start_nodes(
+    shape: &Shape,
+    datastores: &[Datastore],
+    adjust: impl Fn(usize, NodeOptions) -> NodeOptions,
+) -> Vec<Node> {
     let hosts = cluster::places(shape);
     let settings = |number: usize| cluster::settings(shape, &hosts[number], &hosts, Some(&datastores[number]));
-    let mut nodes: Vec<Node> =
+    let nodes: Vec<Node> =
         (0..hosts.len()).map(|number| Node::start_unchecked(adjust(number, settings(number)))).collect();
     until_connected(&nodes);
-    let first = nodes.remove(0);
+    nodes
+}
+
+/// Returns one node of a cluster as the server, and moves the others to `rest`.
+fn server_at(
+    name: &'static str,
+    (mut nodes, at): (Vec<Node>, usize),
+    datastores: &[Datastore],
+    rest: &mut Vec<Node>,
+) -> Server {
+    let asked = nodes.remove(at);
     let pids = datastores.iter().map(|datastore| datastore.process().pid());
     let pids = pids.chain(nodes.iter().map(|node| node.process().pid())).collect();
     rest.extend(nodes);
-    Server::of(name, first).with_help_of(pids)
+    Server::of(name, asked).with_help_of(pids)
 }
 
 /// Waits until the nodes of a cluster have found each other.

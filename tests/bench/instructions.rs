@@ -1,7 +1,11 @@
 //! Counts the user-space instructions of one node for each request, with callgrind. The count hardly depends on the machine or its load.
+//! `events` counts what a request costs outside user space.
+
+mod events;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
@@ -44,26 +48,30 @@ pub fn run(args: &Args) -> Result<()> {
         let shape = lines.fold(shape(1, racks, nodes), |shape, line| shape.line(&line));
         println!("| {name} | {} |", count(args, shape, command)?);
     }
+    events::run(args)
+}
+
+/// Restarts a node under a tool of valgrind, which writes to the file `$COUNTS`. The node is a follower afterwards.
+fn restart_under(tool: &str, output: &Path, cluster: &mut Cluster, args: &Args) -> Result<()> {
+    let (node, script) = (&mut cluster.members[0].node, output.with_extension("sh"));
+    fs::write(&script, format!("#!/bin/sh\nexec valgrind {tool} \"$DAEMON\" \"$@\"\n"))?;
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
+    let built = std::mem::replace(&mut node.settings.program, script);
+    let daemon = std::path::absolute(args.dynomite.as_ref().unwrap_or(&built))?;
+    let paths = [("COUNTS", output), ("DAEMON", &daemon)];
+    node.settings.variables.extend(paths.map(|(name, path)| (name.to_owned(), path.display().to_string())));
+    node.restart();
+    cluster.until_connected();
+    until("the node is ready", || cluster.members[0].node.get("/readyz").starts_with("OK"));
+    cluster.members[0].node.post("/v1/leadership?mode=off");
     Ok(())
 }
 
 fn count(args: &Args, shape: Shape, command: &str) -> Result<u64> {
     let (directory, last) = (tempfile::tempdir()?, shape.nodes - 1);
     let mut cluster = Cluster::start(shape).context("this benchmark needs redis-server")?;
-    let node = &mut cluster.members[0].node;
-    let (script, output) = (directory.path().join("callgrind"), directory.path().join("counts"));
-    fs::write(
-        &script,
-        "#!/bin/sh\nexec valgrind --tool=callgrind --callgrind-out-file=\"$COUNTS\" \"$DAEMON\" \"$@\"\n",
-    )?;
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
-    let built = std::mem::replace(&mut node.settings.program, script);
-    let daemon = std::path::absolute(args.dynomite.as_ref().unwrap_or(&built))?;
-    let paths = [("COUNTS", &output), ("DAEMON", &daemon)];
-    node.settings.variables.extend(paths.map(|(name, path)| (name.to_owned(), path.display().to_string())));
-    node.restart();
-    cluster.until_connected();
-    until("the node is ready", || cluster.members[0].node.get("/readyz").starts_with("OK"));
+    let output = directory.path().join("counts");
+    restart_under("--tool=callgrind --callgrind-out-file=\"$COUNTS\"", &output, &mut cluster, args)?;
 
     // With two nodes in a rack, the second one owns all of these keys.
     let keys: Vec<String> =

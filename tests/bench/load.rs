@@ -398,6 +398,7 @@ impl Generator {
     }
 }
 
+#[derive(Clone)]
 pub struct Latencies(Vec<Duration>);
 
 impl Latencies {

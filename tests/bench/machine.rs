@@ -126,6 +126,29 @@ fn spent(thread: i32) -> Option<(i32, u64)> {
     Some((thread, text.split(' ').next()?.parse().ok()?))
 }
 
+/// Returns the processor time of the threads of a process that have this name.
+pub fn time_of_threads(process: i32, name: &str) -> Duration {
+    let named = threads_of(process).into_iter().filter(|thread| name_of(*thread).trim() == name);
+    Duration::from_nanos(named.filter_map(spent).map(|(_, nanos)| nanos).sum())
+}
+
+/// Returns how often the threads of a process have gone to sleep.
+pub fn wake_ups(process: i32) -> u64 {
+    let of_thread = |thread: i32| {
+        let status = fs::read_to_string(format!("/proc/{thread}/status")).ok()?;
+        status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse::<u64>().ok())
+    };
+    threads_of(process).into_iter().filter_map(of_thread).sum()
+}
+
+/// Returns the TCP segments that the machine has sent.
+pub fn packets() -> Result<u64> {
+    let text = fs::read_to_string("/proc/net/snmp")?;
+    let mut lines = text.lines().filter(|line| line.starts_with("Tcp:")).map(str::split_whitespace);
+    let mut pairs = lines.next().into_iter().flatten().zip(lines.next().into_iter().flatten());
+    pairs.find(|(name, _)| *name == "OutSegs").and_then(|(_, count)| count.parse().ok()).context("no count of segments")
+}
+
 /// The files in a directory whose names are numbers.
 fn numbers(directory: &str) -> Vec<i32> {
     let files = fs::read_dir(directory).into_iter().flatten().flatten();

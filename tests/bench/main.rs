@@ -56,7 +56,7 @@ pub struct Args {
     /// The daemon to measure; it is built if not given
     #[arg(long, value_name = "PATH", value_parser = program)]
     dynomite: Option<PathBuf>,
-    /// The daemon of an earlier release, which `bullmq` measures instead of plain replication
+    /// The daemon of an earlier release, which `bullmq` and `cluster` measure instead of plain replication
     #[arg(long, value_name = "PATH", value_parser = program)]
     release: Option<PathBuf>,
     /// Only a few short measurements, for a first impression during development
@@ -65,7 +65,7 @@ pub struct Args {
     /// Only measurements whose name contains one of these texts, e.g. `--only "GET 100 B" --only memory`
     #[arg(long)]
     only: Vec<String>,
-    /// Only these parts of `cluster`
+    /// These parts of `cluster` [default: quorum]
     #[arg(long, value_enum, value_delimiter = ',')]
     part: Vec<cluster::Part>,
     /// Number of rounds; each one measures every server once
@@ -132,9 +132,9 @@ enum Benchmark {
     Node,
     /// One node with 1, 2 and 4 workers and the alternatives, with redis-benchmark as the client
     Proxies,
-    /// Instructions for each request, counted by callgrind
+    /// Counts for each request: instructions, wake-ups, system calls, packets, copies and datastore commands
     Instructions,
-    /// Nodes that must ask other nodes: forwarding, and three racks
+    /// Three racks with the log, beside their alternatives; --part has other clusters
     Cluster,
     /// The jobs of BullMQ in three racks, with the log and without it
     Bullmq,

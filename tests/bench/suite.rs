@@ -90,6 +90,18 @@ impl Task {
         })
     }
 
+    /// The median and the 99th percentile of the latency at a fixed rate.
+    pub fn percentiles(load: Load, rate: f64) -> Task {
+        let line = |name| (format!("{} at {}k/s, {name}", load.name(), rate / 1000.0), Unit::Microseconds);
+        let measure = move |place: &Server, time: Duration| {
+            let mut generator = Generator::connect(load, place)?;
+            generator.paced(rate, time / 5)?;
+            let (_, latencies) = generator.paced(rate, time)?;
+            Ok([0.5, 0.99].map(|share| Some(latencies.clone().percentile(share).as_secs_f64() * 1e6)).into())
+        };
+        Task::Other(Other { lines: ["p50", "p99"].map(line).into(), once: false, measure: Box::new(measure) })
+    }
+
     /// Processor time of the server's own process.
     pub fn own_cpu(load: Load, rate: f64) -> Task {
         let name = format!("{} at {}k/s, CPU of its own per request", load.name(), rate / 1000.0);
