@@ -268,8 +268,8 @@ pub fn until_connected(nodes: &[Node]) {
     }
     // The nodes are connected when writes to every owner succeed at any level.
     until("the nodes have found each other", || {
-        (0..20).all(|number| {
-            let asked = Client::try_connect(nodes[0].address()).and_then(|mut client| {
+        nodes.iter().flat_map(|node| (0..20).map(move |number| (node, number))).all(|(node, number)| {
+            let asked = Client::try_connect(node.address()).and_then(|mut client| {
                 client.try_send(&dynomite_tests::resp::words(&format!("SET warm:{number} up")))?;
                 client.try_reply()
             });

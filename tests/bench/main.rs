@@ -176,7 +176,8 @@ fn main() -> Result<()> {
     ensure!(args.cut.is_none() || matches!(args.what, Benchmark::Absence), "only `absence` takes --cut");
     let takes_keys = args.cut.is_some() || matches!(args.what, Benchmark::Backup | Benchmark::Rebuild);
     ensure!(args.keys.is_none() || takes_keys, "only `backup`, `rebuild` and `absence --cut` take --keys");
-    ensure!(args.release.is_none() || matches!(args.what, Benchmark::Bullmq), "only `bullmq` takes --release");
+    let takes_release = matches!(args.what, Benchmark::Bullmq | Benchmark::Cluster);
+    ensure!(args.release.is_none() || takes_release, "only `bullmq` and `cluster` take --release");
     match args.what {
         Benchmark::Node => node::run(&args),
         Benchmark::Proxies => proxies::run(&args),

@@ -221,6 +221,30 @@ fn damage_is_reported_as_a_loss_unless_one_log_is_intact() {
 }
 
 #[test]
+fn damage_is_reported_if_the_intact_logs_lack_the_writes_behind_it() {
+    for (writers, level) in [(1, "PING"), (2, QUORUM)] {
+        let case = || {
+            let mut world = saving_cluster();
+            let saves: Vec<Datastore> = (0..writers).map(|at| save(&mut world, at)).collect();
+            isolate(&mut world, if writers == 1 { 0 } else { 2 });
+            world.run(2500);
+            ask(&mut world, 0, 0, level);
+            (0..8).for_each(|key| assert_eq!(ask(&mut world, 0, 0, &format!("SET k{key} {key:05000}")), "+OK\r\n"));
+            for (at, saved) in saves.into_iter().enumerate() {
+                world.kill(at, false);
+                world.nodes[at].files.damage();
+                world.nodes[at].datastore = saved;
+            }
+            world.cuts.clear();
+            (0..writers).for_each(|at| world.start(at));
+            (keys(&mut world).len() < 8, has_loss(&world))
+        };
+        let [right, wrong] = with_and_without(Rule::Unread, case);
+        assert_eq!((right, wrong), ((true, vec![true; 3]), (true, vec![false; 3])), "{writers}");
+    }
+}
+
+#[test]
 fn a_file_that_was_saved_while_the_clock_was_ahead_is_reported_if_it_is_the_only_one() {
     let mut world = saving_cluster();
     let mut saves: Vec<_> = (0..3).map(|_| Datastore::new(1)).collect();

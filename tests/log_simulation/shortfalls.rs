@@ -285,6 +285,37 @@ fn a_flushed_leader_grants_no_held_lock_and_resets_no_counter() {
 }
 
 #[test]
+fn a_flush_that_an_absent_replica_has_not_had_frees_no_lock_and_is_undone() {
+    let [right, wrong] = with_and_without(Rule::AbsentWitness, || {
+        let mut world = cluster(&[3], false);
+        write(&mut world, "old", 40, "");
+        assert_eq!(ask(&mut world, 0, 0, &format!("{QUORUM};SET lock first")), "+OK\r\n+OK\r\n");
+        world.run(1500);
+        world.kill(2, true);
+        (0..2).for_each(|at| world.flush_datastore(at, Some(0)));
+        world.run(3000);
+        world.send(0, 0, &words("SETNX lock second"));
+        world.run(6000);
+        let is_granted = replies(&mut world, 0) == ":1\r\n";
+        world.start(2);
+        world.run(8000);
+        (is_granted, counts(&mut world))
+    });
+    assert_eq!((right, wrong.0), ((false, vec![41; 3]), true));
+}
+
+#[test]
+fn a_flush_of_all_replicas_counts_as_intended() {
+    let mut world = cluster(&[3], false);
+    write(&mut world, "old", 40, "");
+    world.run(1500);
+    (0..3).for_each(|at| world.flush_datastore(at, Some(0)));
+    world.run(3000);
+    assert_eq!(ask(&mut world, 1, 1, &format!("{QUORUM};INCR n")), "+OK\r\n:1\r\n");
+    assert_eq!((counts(&mut world), shortfalls(&world)), (vec![1; 3], vec![0; 3]));
+}
+
+#[test]
 fn a_leader_stays_when_its_clients_or_deadlines_empty_a_database_or_another_one_is_flushed() {
     type Event = fn(&mut World, usize);
     let events: [Event; 4] = [

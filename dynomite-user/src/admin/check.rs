@@ -104,7 +104,7 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
             false => found.problem(address, finding, "correct the file of the node that is wrong"),
         }
     }
-    let kinds = [("values of these keys", "rebuild"), ("deletions", "accept-loss")];
+    let kinds = [("values of these keys", "rebuild"), ("deletions and updates", "accept-loss")];
     for ((what, command), names) in
         kinds.iter().zip(&figures.unmerged).filter_map(|(kind, names)| Some((kind, names.as_ref()?)))
     {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -118,9 +119,14 @@ fn sync_until_closed(directory: &Path, orders: &Receiver<SyncOrder>) -> io::Resu
         }
         if synced_at.elapsed() >= SYNC_PERIOD {
             synced_at = Instant::now();
-            current.values().try_for_each(|file| file.sync_data())?;
+            current.values().try_for_each(|file| sync_if_named(file))?;
         }
     }
+}
+
+/// The kernel syncs a deleted file without an error.
+fn sync_if_named(file: &File) -> io::Result<()> {
+    if file.metadata()?.nlink() == 0 { Err(io::Error::other("somebody has deleted it")) } else { file.sync_data() }
 }
 
 impl Files {
@@ -285,6 +291,13 @@ impl Files {
 mod tests {
     use super::*;
 
+    fn next_error(files: &mut Files) -> Option<io::Error> {
+        (0..30_000).find_map(|_| {
+            std::thread::sleep(Duration::from_millis(1));
+            files.apply(Vec::new()).err()
+        })
+    }
+
     #[test]
     fn a_failed_sync_fails_the_next_change_and_makes_the_files_a_copy() {
         let directory = tempfile::tempdir().unwrap();
@@ -292,11 +305,16 @@ mod tests {
         // The kernel refuses to sync a device.
         let file = Arc::new(File::open("/dev/null").unwrap());
         files.syncer.send(SyncOrder::Begin { shard: 0, file, retired: Vec::new(), needless: Vec::new() }).unwrap();
-        let error = (0..30_000).find_map(|_| {
-            std::thread::sleep(Duration::from_millis(1));
-            files.apply(Vec::new()).err()
-        });
-        assert!(error.is_some_and(|error| error.to_string().contains("cannot be synced")));
+        assert!(next_error(&mut files).is_some_and(|error| error.to_string().contains("cannot be synced")));
         assert!(original::is_copy(directory.path()));
+    }
+
+    #[test]
+    fn a_deleted_file_fails_the_next_change() {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut files, _) = Files::open(directory.path()).unwrap();
+        let file = Arc::new(tempfile::tempfile().unwrap());
+        files.syncer.send(SyncOrder::Begin { shard: 0, file, retired: Vec::new(), needless: Vec::new() }).unwrap();
+        assert!(next_error(&mut files).is_some_and(|error| error.to_string().contains("has deleted")));
     }
 }

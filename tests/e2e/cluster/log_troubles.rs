@@ -88,6 +88,7 @@ fn begin_alone(last: &mut Member, directory: &tempfile::TempDir) {
 fn write_alone(shape: Shape, lines: &[&str]) -> Option<(Cluster, tempfile::TempDir)> {
     let (mut cluster, directory) = start_with_files(shape.line("cluster_name: one"))?;
     assert_eq!(cluster.client(0).ask("MSET old 1 same 1"), Value::ok());
+    assert_eq!(cluster.client(0).ask("EXPIRE same 600"), Value::Integer(1));
     cluster.until_equal();
     let (last, others) = cluster.members.split_last_mut()?;
     // A member that runs would call the node at once.
@@ -110,6 +111,7 @@ fn an_empty_node_that_has_served_alone_gives_the_cluster_its_keys() {
     let mut client = cluster.client(0);
     assert_eq!([client.ask("DBSIZE"), client.ask("LLEN list")], [Value::Integer(24), Value::Integer(2)]);
     assert!(client.ask("TTL timed").integer() > Some(800));
+    assert_eq!(client.ask("TTL same"), Value::Integer(-1));
     assert_eq!(in_second_database(client, "GET n"), "1");
 }
 
@@ -210,13 +212,19 @@ fn its_deletions_reach_the_cluster_and_spare_later_writes() {
 fn check_names_the_deletions_that_cannot_be_merged() {
     let lines = ["HDEL old field", "SELECT 1", "FLUSHDB"];
     let Some((mut cluster, _directory)) = write_alone_and_meet(Shape::log(1, 3, 1), &lines) else { return };
-    let finding = "has not taken its deletions: FLUSHDB of database 1, 'old';";
+    let finding = "has not taken its deletions and updates: FLUSHDB of database 1, 'old';";
     until("the merge has ended", || noted(&cluster) == Some(2));
     cluster.members[2].node.restart();
     until(finding, || check(&cluster).contains(finding));
     assert_eq!(cluster.client(0).ask("GET old").text(), "1");
     cluster.members[2].node.post("/v1/accept-loss");
     assert!(!check(&cluster).contains("served alone"));
+}
+
+#[test]
+fn check_names_an_increment_that_has_reached_the_value_of_the_cluster() {
+    let Some((cluster, _directory)) = write_alone_and_meet(Shape::log(1, 3, 1), &["INCR old"]) else { return };
+    until("check names the key", || check(&cluster).contains("deletions and updates: 'old';"));
 }
 
 #[test]

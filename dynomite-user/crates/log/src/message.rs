@@ -348,6 +348,8 @@ pub(crate) struct Sample {
     /// The entries that the datastore had applied. No later entry of its log names one of the keys.
     pub taken: Vector,
     pub counts: KeyCounts,
+    /// Another client may have flushed this datastore, too.
+    pub is_suspect: bool,
 }
 
 /// A part of the list of reduced keys.

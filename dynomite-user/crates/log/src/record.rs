@@ -177,6 +177,16 @@ impl Frame {
         tails.filter(has_length).take(CANDIDATES_MAX).any(|tail| Frame::decode(tail).is_some())
     }
 
+    /// Returns the bytes from the first whole frame behind a damaged one.
+    fn behind_damage(bytes: &[u8]) -> Option<&[u8]> {
+        const CANDIDATES_MAX: usize = 256;
+        let by_length = split_framed(bytes).and_then(|(_, rest)| rest.get(4..));
+        let has_length =
+            |tail: &&[u8]| split_framed(tail).is_some_and(|(body, rest)| !body.is_empty() && rest.len() >= 4);
+        let tails = (1..bytes.len()).map(|at| &bytes[at..]).filter(has_length).take(CANDIDATES_MAX);
+        by_length.into_iter().chain(tails).find(|tail| Frame::decode(tail).is_some())
+    }
+
     /// Returns the records of the first frame, and the rest. `None`: the frame is incomplete or damaged.
     fn decode(bytes: &[u8]) -> Option<(Vec<Record>, &[u8])> {
         let (mut body, rest) = split_framed(bytes)?;
@@ -222,6 +232,8 @@ pub struct Recovered {
     pub(crate) is_copy: bool,
     /// A record before the end is unreadable, so the records behind it are lost.
     pub(crate) is_damaged: bool,
+    /// The last entries among those records.
+    pub(crate) unread: Vector,
 }
 
 /// A file was written by a newer release.
@@ -240,7 +252,10 @@ impl Recovered {
         }
         // A process that dies within a write leaves an incomplete frame. It has sent nothing that depends on it.
         let is_cut = rest.len() < file.len() && split_framed(rest).is_none_or(|(_, after)| after.len() < 4);
-        self.is_damaged |= !is_cut || Frame::ends(rest);
+        if !is_cut || Frame::ends(rest) {
+            self.is_damaged = true;
+            self.note_unread(rest);
+        }
         let bytes = self.entries[earlier..].iter().map(|entry| entry.bytes()).sum::<usize>().max(file.len());
         self.files
             .last_mut()
@@ -249,6 +264,16 @@ impl Recovered {
         let mut logged = Vector::default();
         self.entries.iter().for_each(|entry| logged.raise(entry.origin, entry.number));
         Ok(logged)
+    }
+
+    /// Finds the entries behind a damaged frame. They cannot be used, but show what may be lost.
+    fn note_unread(&mut self, mut rest: &[u8]) {
+        let mut behind = Recovered { proposed: self.proposed.clone(), ..Recovered::default() };
+        while let Some((records, after)) = Frame::decode(rest).or_else(|| Frame::decode(Frame::behind_damage(rest)?)) {
+            records.into_iter().for_each(|record| behind.add(record));
+            rest = after;
+        }
+        behind.entries.iter().for_each(|entry| self.unread.raise(entry.origin, entry.number));
     }
 
     /// Returns the tokens of the shard. They are empty if no file has a readable start.

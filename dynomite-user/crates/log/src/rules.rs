@@ -43,6 +43,10 @@ pub enum Rule {
     Incarnation,
     /// A decision counts when a majority has confirmed it.
     Majority,
+    /// The entries behind a damaged record are reported if no replica has them.
+    Unread,
+    /// A flush counts as intended only if it has reached the absent replicas, too.
+    AbsentWitness,
     /// A replica that has returned serves its clients until another one has their writes.
     Apart,
     /// A read waits until a majority has confirmed its leader.

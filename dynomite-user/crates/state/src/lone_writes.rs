@@ -22,7 +22,7 @@ const UNRECORDED: &[u8] = b"\0dyn_o_mite:unrecorded";
 pub enum Deletion {
     /// The key was deleted at this time, in milliseconds since 1970.
     Whole(u64),
-    /// A request would have removed elements or set a deadline, or may have deleted the key.
+    /// A request would have changed the cluster's key, or may have deleted it.
     Possible,
     /// The cluster has not taken it, and an operator must know that.
     Unmerged,
@@ -51,11 +51,12 @@ pub struct LoneState {
     bytes: usize,
 }
 
-/// Returns true if a command can remove something without leaving a key, in a datastore that lacks the key.
-pub fn may_remove(command: &Command) -> bool {
-    let is_named = || {
-        ["del", "rem", "trim", "expire", "rename", "unlink", "forget"].iter().any(|part| command.name.contains(part))
-    };
+/// Returns true if the key that a command leaves may not show what the command would have done to the cluster's key. A removal
+/// leaves no key, and an increment or a push on each side can leave equal ones.
+pub fn may_be_hidden(command: &Command) -> bool {
+    const REMOVALS: [&str; 7] = ["del", "rem", "trim", "expire", "rename", "unlink", "forget"];
+    const ADDITIONS: [&str; 6] = ["incr", "decr", "push", "append", "insert", "bitfield"];
+    let is_named = || REMOVALS.iter().chain(&ADDITIONS).any(|part| command.name.contains(part));
     command.kind == Kind::Write && (command.has(Flags::WRITES_ALL_KEYS) || command.runs_script() || is_named())
 }
 
@@ -130,7 +131,7 @@ impl LoneWrites {
         self.is_recording.load(Ordering::Relaxed)
     }
 
-    /// The fast path must leave the commands of `may_remove` to the workers meanwhile.
+    /// The fast path must leave the commands of `may_be_hidden` to the workers meanwhile.
     pub fn set_recording(&self, is_on: bool) {
         if self.is_recording.swap(is_on, Ordering::Relaxed) != is_on {
             self.changes.notify(&Change::Levels);
@@ -139,7 +140,7 @@ impl LoneWrites {
 
     /// `at`: the time in milliseconds since 1970. `None`: the request is in a transaction, which may never be executed.
     pub fn record(&self, request: &Request<'_>, database: Database, at: Option<u64>) {
-        if !may_remove(request.command) {
+        if !may_be_hidden(request.command) {
             return;
         }
         let is_whole = ["del", "unlink", "getdel"].contains(&request.command.name);

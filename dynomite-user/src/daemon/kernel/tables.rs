@@ -8,7 +8,7 @@ use dynomite_protocol::{Command, Keys, Protocol, kernel_commands};
 use dynomite_ring::{NodeState, PeerId, Token, Topology};
 use dynomite_state::Control;
 use dynomite_state::fence::{EXCLUDED, MODE_UNKNOWN, RING_UNKNOWN};
-use dynomite_state::lone_writes::may_remove;
+use dynomite_state::lone_writes::may_be_hidden;
 
 use crate::config::Config;
 
@@ -42,7 +42,7 @@ pub(super) fn routing(config: &Config, control: &Control, topology: &Topology) -
     let writes = control.kernel_may_write(topology);
     let mut commands = commands(config.protocol, writes);
     if control.replication.lone_writes.is_recording() {
-        let recorded = kernel_commands(config.protocol).filter(|(_, command)| may_remove(command));
+        let recorded = kernel_commands(config.protocol).filter(|(_, command)| may_be_hidden(command));
         recorded.for_each(|(number, _)| commands.retain(|(_, row)| row.number != number));
     }
     Ok(KernelRouting { keys, commands })

@@ -282,7 +282,7 @@ impl Merge {
         let replies = self.call(database, true, restores)?;
         let shards = Shards::of(&self.cluster.topology());
         for (one, reply) in dumped.iter().zip(Value::of(&replies).list()) {
-            if !matches!(reply, Value::Line(b"+OK\r\n")) && !self.has_equal(database, one)? {
+            if !matches!(reply, Value::Line(b"+OK\r\n")) && !self.join_equal(database, one)? {
                 self.conflicts.0 += 1;
                 if self.conflicts.0 <= NAMED_MAX {
                     let name = database.name(&one.key).into_owned();
@@ -297,9 +297,17 @@ impl Merge {
         Ok(())
     }
 
-    fn has_equal(&mut self, database: Database, one: &Dumped) -> io::Result<bool> {
+    /// Returns true if the cluster has the same value. That then lives as long as the longer one of the two.
+    fn join_equal(&mut self, database: Database, one: &Dumped) -> io::Result<bool> {
         let replies = self.call(database, false, [[&b"DUMP"[..], &one.key]])?;
-        Ok(Value::of(&replies).texts() == [&one.dump[..]])
+        if Value::of(&replies).texts() != [&one.dump[..]] {
+            return Ok(false);
+        }
+        match one.deadline.as_bytes() {
+            b"0" => self.call(database, true, [[&b"PERSIST"[..], &one.key]])?,
+            deadline => self.call(database, true, [[&b"PEXPIREAT"[..], &one.key, deadline, b"GT"]])?,
+        };
+        Ok(true)
     }
 
     /// Executes commands that depend on the datastore's keys. After an operator's rebuild it has those of the cluster.

@@ -19,14 +19,14 @@ use dynomite_protocol::resp::info_fields::value_of;
 
 use super::Replica;
 use super::flight::Flight;
-use super::outside_flushes::OutsideFlushes;
+use super::outside_flushes::{OutsideFlushes, may_have_keys};
 use super::samples::{Lookup, push_deadlines};
 use crate::batch::Frames;
 use crate::context::Context;
 use crate::dirty::ANSWER_TIMEOUT;
 use crate::effect::{ABSENT, integer};
 use crate::key_counts::{Class, KeyCounts, MISSING_MIN, OwnCount, scale};
-use crate::message::{Content, Message, Sample};
+use crate::message::{Message, Sample};
 use crate::peers::REPORT_PERIOD;
 use crate::position::NodeId;
 use crate::rules::Rule;
@@ -142,9 +142,13 @@ impl Audit {
         self.counts.clone().unwrap_or_default()
     }
 
-    /// Returns true while the datastore must not serve.
-    pub fn is_blocking(&self) -> bool {
-        self.check.as_ref().is_some_and(|check| check.own.is_new)
+    /// Returns why the datastore must not serve.
+    pub fn obstacle(&self) -> Option<&'static str> {
+        if self.check.as_ref().is_some_and(|check| check.own.is_new) {
+            return Some("the datastore has few keys, and is being compared with another replica");
+        }
+        (self.awaits_witness && self.flushes.is_urgent() && Rule::AbsentWitness.holds())
+            .then_some("another client has flushed the datastore, and a replica that may have its keys is away")
     }
 
     /// Returns true while a key that the datastore lacks may be a lost one.
@@ -203,10 +207,10 @@ impl Audit {
     }
 
     /// Ends the check without a loss.
-    fn pass(&mut self, counts: &KeyCounts, now: Moment) {
+    fn pass(&mut self, sample: &Sample, now: Moment) {
         let Some(Check { class, own, since, follows_flush, witnesses, .. }) = self.check.take() else { return };
         if follows_flush {
-            return self.flushes.on_compared(class.database, witnesses[0], counts);
+            return self.flushes.on_compared(class.database, witnesses[0], sample);
         }
         let (pause, state) = (now.since(since) * PAUSE_FACTOR, self.classes.entry(class).or_default());
         (state.before, state.checks_at) = (own.now, [now + pause, now + pause.max(PAUSE)]);
@@ -219,9 +223,8 @@ impl Audit {
             return;
         }
         let next = self.flushes.next_comparison(view);
-        let may_have_keys =
-            |id| view.peers.last_report(id).is_none_or(|one| !matches!(one.content, Content::Partial { .. }));
-        self.awaits_witness = self.flushes.has_suspects() && view.others().any(|member| may_have_keys(member.id));
+        let is_open = next.is_some() || self.flushes.is_urgent() || self.flushes.has_uncompared();
+        self.awaits_witness = is_open && view.others().any(|one| may_have_keys(one.id, view));
         if let Some((database, witness)) = next {
             let class = Class { database, has_deadline: false };
             let own = ClassState::default().own_count(counts.of(class), evicted, self.flushes.is_urgent());
@@ -250,13 +253,13 @@ impl Audit {
     }
 
     /// Adds the keys of one step, and goes on behind it.
-    fn tally(&mut self, (found, missing): (u64, u64), counts: &KeyCounts, cursor: Bytes, now: Moment) {
+    fn tally(&mut self, (found, missing): (u64, u64), sample: &Sample, now: Moment) {
         let Some(check) = &mut self.check else { return };
         (check.found, check.missing, check.step) = (check.found + found, check.missing + missing, Step::Due);
-        if cursor != START && check.found + check.missing < KEYS_ENOUGH {
-            check.cursor = cursor;
-        } else if !check.shows_loss(counts.of(check.class)) {
-            self.pass(counts, now);
+        if sample.cursor != START && check.found + check.missing < KEYS_ENOUGH {
+            check.cursor = sample.cursor.clone();
+        } else if !check.shows_loss(sample.counts.of(check.class)) {
+            self.pass(sample, now);
         } else if check.at + 1 < check.witnesses.len() {
             (check.at, check.cursor, check.found, check.missing) = (check.at + 1, START, 0, 0);
         } else {
@@ -285,7 +288,7 @@ impl Replica {
         let is_lost = |check: &mut Check| match check.step {
             Step::Asked(_, at) => {
                 let witness = check.witnesses[check.at];
-                cx.now.since(at) >= ANSWER_TIMEOUT || !cx.peers.follows_log(witness, cx.now)
+                cx.now.since(at) >= ANSWER_TIMEOUT || !cx.peers.gives_samples(witness, cx.now)
             }
             Step::Answered(_, at) => cx.now.since(at) >= ANSWER_TIMEOUT,
             Step::Due | Step::Proven => false,
@@ -362,17 +365,18 @@ impl Replica {
         }
         if let Some(sample) = sample {
             let own: Vec<Option<i64>> = sample.keys.iter().map(|_| integer(replies.take_one())).collect();
-            self.compare_with(*sample, &own, cx);
+            self.compare_with(&sample, &own, cx);
         }
         lookups.into_iter().for_each(|lookup| self.complete_lookup(lookup, flight, replies, cx));
     }
 
     /// `own` has the datastore's deadline for each key of the sample.
-    fn compare_with(&mut self, Sample { id, keys, cursor, taken, counts }: Sample, own: &[Option<i64>], view: &View) {
-        if !matches!(&self.audit.check, Some(Check { step: Step::Answered(one, _), .. }) if one.id == id) {
+    fn compare_with(&mut self, sample: &Sample, own: &[Option<i64>], view: &View) {
+        let Sample { id, keys, taken, .. } = sample;
+        if !matches!(&self.audit.check, Some(Check { step: Step::Answered(one, _), .. }) if one.id == *id) {
             return;
         }
-        let Some(changed) = self.keys_changed_since(&taken) else { return self.audit.check = None };
+        let Some(changed) = self.keys_changed_since(taken) else { return self.audit.check = None };
         let is_counted = |key: &Bytes, deadline: Option<u64>| {
             deadline.is_none_or(|deadline| deadline > view.wall_micros / 1000 + LIFE_MILLIS_MIN)
                 && self.is_comparable(key, &changed, view)
@@ -380,6 +384,6 @@ impl Replica {
         let own =
             keys.iter().zip(own).filter(|((key, deadline), _)| is_counted(key, *deadline)).filter_map(|(_, own)| *own);
         let (missing, found): (Vec<i64>, Vec<i64>) = own.partition(|deadline| *deadline == ABSENT);
-        self.audit.tally((found.len() as u64, missing.len() as u64), &counts, cursor, view.now);
+        self.audit.tally((found.len() as u64, missing.len() as u64), sample, view.now);
     }
 }

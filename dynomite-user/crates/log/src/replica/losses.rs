@@ -5,11 +5,12 @@ use dynomite_protocol::Database;
 
 use super::Replica;
 use crate::context::Context;
+use crate::entry::Entry;
 use crate::history;
 use crate::loss::Loss;
 use crate::marker::Marker;
 use crate::message::{Content, FileState, ReplicaReport};
-use crate::position::GENERATION;
+use crate::position::{GENERATION, Vector};
 use crate::rules::Rule;
 use crate::view::View;
 
@@ -22,9 +23,23 @@ pub struct Found {
     named: Vec<String>,
     /// Their sum since the last acceptance.
     reported: u64,
+    /// The last entries behind a damaged record of the files, until it is known whether another replica has them.
+    unread: Vector,
 }
 
 impl Found {
+    pub fn behind_damage(unread: Vector) -> Found {
+        Found { unread, ..Found::default() }
+    }
+
+    pub fn on_unread(&mut self, entry: &Entry) {
+        self.unread.raise(entry.origin, entry.number);
+    }
+
+    pub fn on_found_in_datastore(&mut self, entries: &Vector) {
+        self.unread = history::beyond(&self.unread, entries);
+    }
+
     pub fn on_overruled(&mut self, key: &[u8]) {
         const NAMED_MAX: usize = 10;
         self.keys_overruled += 1;
@@ -37,8 +52,9 @@ impl Found {
 
 impl Replica {
     pub(super) fn report_found(&mut self, cx: &mut Context) {
-        let Found { keys_overruled, named, reported } = std::mem::take(&mut self.losses);
-        self.losses.reported = reported.min(self.loss(cx).entries);
+        self.report_unread(cx);
+        let Found { keys_overruled, named, reported, unread } = std::mem::take(&mut self.losses);
+        self.losses = Found { reported: reported.min(self.loss(cx).entries), unread, ..Found::default() };
         if keys_overruled == 0 || !Rule::Overruled.holds() {
             return;
         }
@@ -50,6 +66,21 @@ impl Replica {
         self.losses.reported += keys_overruled;
         let further = self.losses.reported.saturating_sub(self.loss(cx).entries);
         self.loss.add(further, true, cx.wall_micros, cx.accepted_micros);
+    }
+
+    /// The entries behind a damaged record are lost if all replicas are complete without them.
+    fn report_unread(&mut self, cx: &mut Context) {
+        if self.losses.unread.is_empty() || !self.phase.is_whole() || cx.sources().count() < cx.others().count() {
+            return;
+        }
+        let mut kept = self.store.logged().clone();
+        cx.sources().for_each(|(_, report)| kept.join(&report.logged));
+        let lost = std::mem::take(&mut self.losses.unread).beyond(&kept);
+        // Another damaged replica may have reported the same entries.
+        let further = lost.saturating_sub(self.loss(cx).entries);
+        if further > 0 && Rule::Unread.holds() {
+            self.report_loss(further, "a file of the log is damaged before them, and no other replica has them", cx);
+        }
     }
 
     /// Returns the loss that no operator has accepted.
@@ -120,7 +151,7 @@ impl Replica {
 
     pub(super) fn report_loss(&mut self, entries: u64, why: &str, cx: &mut Context) {
         tracing::error!(
-            "the writes of {entries} entries are lost, because {why}; restore a backup, or run `dynomite admin accept-loss`"
+            "the writes of at least {entries} entries are lost, because {why}; restore a backup, or run `dynomite admin accept-loss`"
         );
         self.loss.add(entries, false, cx.wall_micros, cx.accepted_micros);
     }

@@ -18,7 +18,8 @@ use crate::call::Call;
 use crate::context::Context;
 use crate::effect::integer;
 use crate::entry::Term;
-use crate::key_counts::{Class, KeyCounts};
+use crate::key_counts::Class;
+use crate::message::{Content, Sample};
 use crate::position::NodeId;
 use crate::rules::Rule;
 use crate::view::View;
@@ -48,6 +49,8 @@ struct Suspect {
     has_fallen: bool,
     /// These replicas have shown no loss. One is not enough, because it may have been flushed, too.
     compared: Vec<NodeId>,
+    /// One of them knows of no flush of its own, so the absent replicas need not be asked.
+    is_cleared: bool,
 }
 
 /// The part of a batch that serves this file.
@@ -68,6 +71,11 @@ pub struct FlushCheck {
 fn count_flushes(info: &str) -> Option<u64> {
     let calls = |name: &&str| value_of(info, name)?.strip_prefix("calls=")?.split(',').next()?.parse::<u64>().ok();
     info.contains("# Commandstats").then(|| COMMANDS.iter().filter_map(calls).fold(0, u64::saturating_add))
+}
+
+/// Returns false for a replica that is known to need the keys itself.
+pub fn may_have_keys(id: NodeId, view: &View) -> bool {
+    view.peers.last_report(id).is_none_or(|report| !matches!(report.content, Content::Partial { .. }))
 }
 
 impl Size {
@@ -120,7 +128,7 @@ impl OutsideFlushes {
     fn suspect_all(&mut self, databases: Databases, has_evicted: bool, has_fallen: impl Fn(u8) -> bool) {
         for number in (0..databases.count).filter(|number| !has_evicted || has_fallen(*number)) {
             let suspect = self.suspects.entry(number).or_default();
-            *suspect = Suspect { has_fallen: suspect.has_fallen || has_fallen(number), compared: Vec::new() };
+            *suspect = Suspect { has_fallen: suspect.has_fallen || has_fallen(number), ..Suspect::default() };
         }
     }
 
@@ -133,20 +141,32 @@ impl OutsideFlushes {
         !self.suspects.is_empty()
     }
 
+    pub fn has_uncompared(&self) -> bool {
+        self.suspects.values().any(|suspect| suspect.compared.is_empty())
+    }
+
     /// Returns the next database to compare, and the replica for that.
     pub fn next_comparison(&mut self, view: &View) -> Option<(u8, NodeId)> {
         let witnesses =
-            || view.sources().map(|(member, _)| member.id).filter(|id| view.peers.follows_log(*id, view.now));
+            || view.sources().map(|(member, _)| member.id).filter(|id| view.peers.gives_samples(*id, view.now));
         let next = |suspect: &Suspect| witnesses().find(|id| !suspect.compared.contains(id));
-        self.suspects.retain(|_, suspect| suspect.compared.is_empty() || next(suspect).is_some());
+        let is_awaited = |suspect: &Suspect| {
+            let mut others = view.others().map(|member| member.id);
+            !suspect.is_cleared && others.any(|id| !suspect.compared.contains(&id) && may_have_keys(id, view))
+        };
+        self.suspects.retain(|_, suspect| {
+            suspect.compared.is_empty() || next(suspect).is_some() || is_awaited(suspect) && Rule::AbsentWitness.holds()
+        });
         self.suspects.iter().find_map(|(database, suspect)| Some((*database, next(suspect)?)))
     }
 
-    /// A witness has shown no loss in this database. It can show none in those that are empty by its `counts`.
-    pub fn on_compared(&mut self, compared: u8, witness: NodeId, counts: &KeyCounts) {
-        let is_settled = |database| database == compared || counts.of(Class { database, has_deadline: false }) == 0;
-        let settled = self.suspects.iter_mut().filter(|(database, _)| is_settled(**database));
-        settled.for_each(|(_, suspect)| suspect.compared.push(witness));
+    /// A witness has shown no loss in this database. It can show none in those that are empty by the counts of its sample.
+    pub fn on_compared(&mut self, compared: u8, witness: NodeId, sample: &Sample) {
+        let is_empty = |database| sample.counts.of(Class { database, has_deadline: false }) == 0;
+        for (_, suspect) in self.suspects.iter_mut().filter(|(one, _)| **one == compared || is_empty(**one)) {
+            suspect.compared.push(witness);
+            suspect.is_cleared |= !sample.is_suspect;
+        }
     }
 
     pub fn on_rebuild(&mut self) {

@@ -26,6 +26,7 @@ use super::bridge::Bridge;
 use super::delivery::Delivery;
 use super::execute::written_keys;
 use super::limits;
+use super::losses::Found;
 use crate::batch::Frames;
 use crate::context::Context;
 use crate::dirty::DirtyKeys;
@@ -84,7 +85,7 @@ impl Replica {
             archive: Archive::recover(recovered.files),
             replay: Default::default(),
             loss: recovered.loss,
-            losses: Default::default(),
+            losses: Found::behind_damage(recovered.unread),
             applied,
             speculation: Default::default(),
             held: Default::default(),
@@ -113,8 +114,9 @@ impl Replica {
                 // The process may have ended between a commit and the record of the state behind it.
                 replica.election.note_recovered(&entry);
                 replica.store.append(entry, cx.now);
-            } else {
-                is_damaged |= !entry.is_within(replica.store.logged());
+            } else if !entry.is_within(replica.store.logged()) {
+                is_damaged = true;
+                replica.losses.on_unread(&entry);
             }
         }
         is_damaged |= !replica.election.recover_proposed(proposed, &replica.store);
@@ -224,6 +226,7 @@ impl Replica {
         if let Some(Author { stream, .. }) = author.filter(|author| may_inherit && author.node == cx.id) {
             self.stream.inherit(stream, self.streams.known().get(stream).max(self.applied.get(stream)));
         }
+        marker.iter().for_each(|marker| self.losses.on_found_in_datastore(&marker.reached()));
         let last_keys = last_batch(Value::of(written).text().unwrap_or_default(), Value::of(recorded).list());
         let executed = self.speculation.executed().or(self.phase.survey().unmarked_decision);
         self.locate(marker.as_ref(), last_keys.as_ref(), cx);

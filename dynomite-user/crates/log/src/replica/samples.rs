@@ -102,7 +102,8 @@ impl Replica {
                     self.is_comparable(&key, changed.as_ref()?, cx).then(|| (key, u64::try_from(deadline).ok()))
                 };
                 let keys = keys.into_iter().zip(deadlines).filter_map(sampled).take(KEYS_MAX).collect();
-                let sample = Sample { id, keys, cursor, taken: flight.applied.clone(), counts: self.audit.counts() };
+                let (counts, is_suspect) = (self.audit.counts(), self.audit.flushes.has_suspects());
+                let sample = Sample { id, keys, cursor, taken: flight.applied.clone(), counts, is_suspect };
                 cx.send(to, Message::Sample(Box::new(sample)));
             }
         }

@@ -57,8 +57,8 @@ impl Replica {
             Some((why, Fitness::Unable))
         } else if view.defers_to_clock() {
             Some(("this host's clock differs from those of the other replicas", Fitness::Unable))
-        } else if self.audit.is_blocking() {
-            Some(("the datastore has few keys, and is being compared with another replica", Fitness::Unable))
+        } else if let Some(why) = self.audit.obstacle() {
+            Some((why, Fitness::Unable))
         } else if self.dirty.has_tainted() {
             Some(("keys are being copied from another replica", Fitness::Behind))
         } else {
