@@ -107,16 +107,18 @@ fn a_follower_that_has_forgotten_its_vote_confirms_no_read() {
 
 #[test]
 fn a_read_waits_only_for_a_decision_that_may_have_written_its_keys() {
-    let is_answered = |line: &str| {
+    let is_answered = |at: usize, line: &str| {
         let mut world = cluster(1, Version::NEWEST);
         assert_eq!(ask(&mut world, 0, 9, QUORUM), "+OK\r\n");
         world.nodes[0].bandwidth = Some(1_250_000);
         world.send(0, 9, &words(&format!("SET large {}", "x".repeat(1_000_000))));
         world.run(20);
-        world.send(0, 0, &words(line));
-        !await_reply(&mut world, 0, 700).is_empty()
+        world.send(at, at, &words(line));
+        !await_reply(&mut world, at, 700).is_empty()
     };
     let lines = ["GET other", "STRLEN large", "EXISTS other large", "SORT_RO other", "EVAL_RO return(1) 1 other"];
-    let [right, wrong] = with_and_without(Rule::OpenKeys, || lines.map(is_answered));
-    assert_eq!((right, wrong), ([true, false, false, false, false], [true; 5]));
+    for at in [0, 2] {
+        let [right, wrong] = with_and_without(Rule::OpenKeys, || lines.map(|line| is_answered(at, line)));
+        assert_eq!((right, wrong), ([true, false, false, false, false], [true; 5]), "node {at}");
+    }
 }

@@ -192,6 +192,34 @@ fn a_replay_keeps_the_keys_that_were_extended_in_time() {
 }
 
 #[test]
+fn a_datastore_that_was_away_needs_no_other_one_for_a_key_that_was_extended_meanwhile() {
+    let case = || {
+        let mut world = cluster(&[3], false);
+        world.nodes[2].datastore_paused_until = world.now + 1200;
+        world.disconnect(2);
+        assert_eq!(ask(&mut world, 0, 0, "SET k 1 PX 150;PEXPIRE k 600000"), "+OK\r\n:1\r\n");
+        (0..2).for_each(|at| world.kill(at, false));
+        world.run(3000);
+        values(&mut world, "k").concat()
+    };
+    assert_eq!(with_and_without(Rule::Replay, case), ["111", "11"]);
+}
+
+#[test]
+fn a_datastore_that_has_lost_only_its_marker_is_preferred_to_one_that_no_replay_reaches() {
+    let mut world = cluster(&[2], false);
+    ask(&mut world, 0, 0, "MSET a 1 b 1 c 1");
+    let old = world.nodes[0].datastore.save();
+    (0..4).for_each(|_| _ = ask(&mut world, 0, 0, "INCR n"));
+    world.run(8000);
+    world.disconnect(0);
+    world.nodes[0].datastore = old;
+    world.flush_datastore(1, Some(OWN_DATABASE));
+    keys(&mut world);
+    assert_eq!((values(&mut world, "n").concat(), has_loss(&world)), ("44".to_owned(), vec![false; 2]));
+}
+
+#[test]
 fn a_saved_key_that_expires_before_the_replay_of_its_extension_is_reported() {
     let mut world = saving_cluster();
     ask(&mut world, 0, 0, "SET k 1 PX 1000");

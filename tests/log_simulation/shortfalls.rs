@@ -305,6 +305,18 @@ fn a_flush_that_an_absent_replica_has_not_had_frees_no_lock_and_is_undone() {
 }
 
 #[test]
+fn a_flush_of_the_keys_at_one_replica_and_of_the_marker_at_the_other_stops_nothing() {
+    let mut world = cluster(&[2], false);
+    write(&mut world, "old", 40, "");
+    world.run(1500);
+    world.flush_datastore(0, Some(0));
+    world.flush_datastore(1, Some(crate::datastore::OWN_DATABASE));
+    world.run(5000);
+    assert_eq!(ask(&mut world, 1, 1, &format!("{QUORUM};INCR n")), "+OK\r\n:1\r\n");
+    assert!(keys(&mut world).contains(&"n".to_owned()));
+}
+
+#[test]
 fn a_flush_of_all_replicas_counts_as_intended() {
     let mut world = cluster(&[3], false);
     write(&mut world, "old", 40, "");

@@ -37,6 +37,18 @@ fn the_leaders_return_to_their_racks_after_a_rolling_restart() {
     }
 }
 
+#[test]
+fn a_full_datastore_leads_only_if_the_others_are_full_too() {
+    let mut world = World::new(fastrand::Rng::with_seed(1), &[3]);
+    let mut leader_with = |full: [bool; 3]| {
+        world.nodes.iter_mut().zip(full).for_each(|(node, is_full)| node.datastore.is_full = is_full);
+        world.run(8000);
+        world.leader()
+    };
+    let cases = [[false; 3], [true, false, false], [true; 3], [true, true, false], [false; 3]];
+    assert_eq!(cases.map(&mut leader_with), [0, 1, 1, 2, 0].map(Some));
+}
+
 /// Clients of all nodes compete for one lock after the other.
 #[test]
 fn a_planned_change_of_the_leader_fails_no_request_and_gives_no_lock_twice() {

@@ -233,9 +233,7 @@ fn report(plan: &Plan, known: usize, is_new: bool, directory: &Path) {
         say!("{}", plan.workload.cost());
     }
     if plan.evicts() && !new.is_empty() {
-        say!(
-            "Set maxmemory in each new node's redis.conf, and include that file in the configuration of its datastore."
-        );
+        say!("Set maxmemory in each new node's redis.conf, and add its lines to the configuration of its datastore.");
     }
     if !plan.nodes.iter().all(PlannedNode::is_local) {
         let others = if is_new { "" } else { ", and each other node's file `seeds` likewise" };

@@ -341,7 +341,8 @@ impl Datastore {
             Policy::Unlimited => (0, "allkeys-lru"),
             Policy::AllKeys => (1 << 30, "allkeys-lru"),
         };
-        format!("# Memory\r\nused_memory:0\r\nmaxmemory:{limit}\r\nmaxmemory_policy:{policy}\r\n")
+        let (used, limit) = if self.is_full && limit == 0 { (2, 1) } else { (0, limit) };
+        format!("# Memory\r\nused_memory:{used}\r\nmaxmemory:{limit}\r\nmaxmemory_policy:{policy}\r\n")
     }
 
     fn keyspace(&mut self, database: usize) -> &mut Keyspace {

@@ -133,12 +133,25 @@ impl Context {
         }
     }
 
+    /// The message does not wait for the backlog of the link.
+    pub fn send_ahead(&mut self, to: NodeId, message: Message) {
+        let before = self.out.messages.len();
+        self.send(to, message);
+        self.out.messages[before..].iter_mut().for_each(|(_, envelope)| envelope.is_urgent = true);
+    }
+
     pub fn send_through(&mut self, hop: NodeId, to: NodeId, message: Message) {
         invariant!(message.since() <= self.version, "a form is sent only when all members read it");
         self.out.messages.push((hop, self.envelope(to, message)));
     }
 
     pub fn envelope(&self, to: NodeId, message: Message) -> Envelope {
-        Envelope { from: self.id, to, shard: self.tokens.id(), micros: self.stamps.last(), message, announcement: None }
+        Envelope {
+            from: self.id,
+            to,
+            shard: self.tokens.id(),
+            micros: self.stamps.last(),
+            ..Envelope::of_link(message)
+        }
     }
 }

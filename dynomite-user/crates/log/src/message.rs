@@ -31,6 +31,9 @@ pub struct Envelope {
     /// It follows the message, where a release without versions ignores it. A relay does not pass it on.
     #[serde(skip)]
     pub(crate) announcement: Option<Announcement>,
+    /// It overtakes the backlog of its first link, whatever its message is.
+    #[serde(skip)]
+    pub(crate) is_urgent: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -374,7 +377,7 @@ pub struct InvalidMessage;
 impl Envelope {
     /// Returns a message that concerns only its link.
     pub(crate) fn of_link(message: Message) -> Envelope {
-        Envelope { from: NodeId(0), to: NodeId(0), shard: 0, micros: 0, message, announcement: None }
+        Envelope { from: NodeId(0), to: NodeId(0), shard: 0, micros: 0, message, announcement: None, is_urgent: false }
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {

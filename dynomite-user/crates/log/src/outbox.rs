@@ -1,4 +1,5 @@
-//! The sending end of a link. Messages keep their order, except that those of elections overtake the others.
+//! The sending end of a link. Messages keep their order, except that those of elections and short replies to reads overtake
+//! the others.
 //!
 //! A connection holds only a little at a time. Whatever does not fit waits here as a *backlog*, and leaves in pieces. So a vote or
 //! a heartbeat waits for one piece, however large the values before it are.
@@ -45,7 +46,7 @@ impl Outbox {
         let start = out.len();
         envelope.encode(out);
         let waits = self.bytes > 0 || out.len() - written > PIECE_BYTES;
-        if waits && version >= Version::HISTORIES && !envelope.message.is_urgent() {
+        if waits && version >= Version::HISTORIES && !envelope.is_urgent && !envelope.message.is_urgent() {
             self.bytes += out.len() - start;
             self.backlog.push_back(if start == 0 { std::mem::take(out) } else { out.split_off(start) });
         }

@@ -81,6 +81,8 @@ pub struct Survey {
     pub is_newcomer: bool,
     /// The entries that the keys may contain although the marker is gone.
     pub unmarked: Vector,
+    /// The number of those entries that the log has dropped, if a flush has taken only the marker.
+    pub unmarked_dropped: u64,
     /// The last decision that they may contain before its commit.
     pub unmarked_decision: Option<Executed>,
     /// The datastore has lost keys, and those that it still has are right. `keys` is 0, so that a rebuild deletes none of them.
@@ -240,9 +242,11 @@ impl Phase {
             Stage::Whole => Content::Whole,
             Stage::Foreign => Content::Unknown,
             _ => Content::Partial {
-                // Without a marker, only a log that has known the datastore can avoid a replay of what it has.
-                entries: whole
-                    .map_or((!unmarked.is_empty()).into(), |marker| marker.reached().beyond(&Vector::default())),
+                // Without a marker, only a log that has known the datastore can avoid a replay of what it has. A marker is
+                // better, unless it is so old that no replay reaches it.
+                entries: whole.map_or(self.survey.unmarked_dropped.max((!unmarked.is_empty()).into()), |marker| {
+                    marker.reached().beyond(&Vector::default())
+                }),
                 keys: if *is_newcomer { 0 } else { *keys },
             },
         }

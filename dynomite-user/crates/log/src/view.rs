@@ -18,6 +18,9 @@ use crate::position::NodeId;
 use crate::settings::Settings;
 use crate::version::Version;
 
+/// See `View::lead_rank`.
+pub const LAST_RESORT: u8 = u8::MAX - 1;
+
 #[derive(Clone, Default)]
 pub struct View {
     pub settings: Arc<Settings>,
@@ -39,6 +42,8 @@ pub struct View {
     /// False while the node stops, or its state forbids it to serve.
     pub is_willing: bool,
     pub facts: NodeFacts,
+    /// The datastore would refuse most writes that this replica executes as the leader.
+    pub is_out_of_memory: bool,
     /// This node's fault, as in its last report.
     pub fault: Option<Fault>,
     /// The links are about to be closed, so new calls of this node wait.
@@ -139,9 +144,12 @@ impl View {
         earlier.any(|id| self.peers.report(id, self.now).is_some_and(|report| report.history.is_fed_from_afar))
     }
 
-    /// Returns 0 for the shard's preferred leader, and `u8::MAX` for a replica that leads only if no other one can.
+    /// Returns 0 for the shard's preferred leader, and at least `LAST_RESORT` for a replica that leads only if no other one can.
     pub fn lead_rank(&self) -> u8 {
-        self.members.lead_rank(self.id, self.position).filter(|_| !self.facts.avoids_lead).unwrap_or(u8::MAX)
+        match self.members.lead_rank(self.id, self.position).filter(|_| !self.facts.avoids_lead) {
+            Some(_) if self.is_out_of_memory => LAST_RESORT,
+            rank => rank.unwrap_or(u8::MAX),
+        }
     }
 
     /// Returns this node's position among the replicas, by which they take turns.

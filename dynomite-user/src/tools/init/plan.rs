@@ -67,7 +67,7 @@ impl Workload {
 
 /// The settings of the datastore for a cache.
 pub const EVICTION: &str = "\
-# Settings of Redis or Valkey for a cache. Add `include` with the path of this file to the datastore's configuration.
+# Settings of Redis or Valkey for a cache. Add these lines to the datastore's configuration.
 # Give all datastores the same maxmemory, at most about two thirds of a host's memory.
 maxmemory 1gb
 maxmemory-policy allkeys-lru

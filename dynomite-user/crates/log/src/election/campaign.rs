@@ -11,7 +11,7 @@ use crate::position::{GENERATION, NodeId, Origin, Vector};
 use crate::rules::Rule;
 use crate::store::Store;
 use crate::version::Version;
-use crate::view::View;
+use crate::view::{LAST_RESORT, View};
 
 /// Replicas stand for election in turn, with this time between them.
 const TURN: Duration = Duration::from_millis(40);
@@ -43,7 +43,7 @@ impl Election {
         }
         let Some(position) = cx.members.group().position(|id| id == cx.id) else { return };
         let rank =
-            if cx.lead_rank() == u8::MAX { cx.members.group().count() + position } else { cx.lead_rank().into() };
+            if cx.lead_rank() >= LAST_RESORT { cx.members.group().count() + position } else { cx.lead_rank().into() };
         let due = *self.campaigns_at.get_or_insert(cx.now + TURN * rank as u32);
         if due + if is_fit { Duration::ZERO } else { UNFIT_DELAY } <= cx.now {
             self.campaigns_at = Some(cx.now + RETRY + TURN.mul_f32(2.0 * cx.random.f32()));

@@ -78,7 +78,7 @@ impl Replica {
         let is_concurrent = self.cover(entry, &reached);
         let (mut copies, mut elements, mut sources) = (Vec::new(), Vec::new(), Vec::new());
         let dropped = self.begin_entry(entry, cx);
-        self.replay.on_entry(self.streams.is_new(entry));
+        self.replay.on_entry(entry, self.streams.is_new(entry));
         for effect in entry.effects().with_sources() {
             if effect.head.kind == Kind::Source {
                 sources.push(effect);

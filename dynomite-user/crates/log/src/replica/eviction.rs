@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dynomite_base::Moment;
 use dynomite_protocol::resp::dump::Format;
-use dynomite_protocol::resp::info_fields::{evicts, value_of};
+use dynomite_protocol::resp::info_fields::{evicts, is_out_of_memory, value_of};
 use dynomite_protocol::resp::learned;
 use dynomite_protocol::{Database, Kind, Request, Routing, Stateful};
 
@@ -90,8 +90,9 @@ impl Eviction {
     }
 
     /// Reads the reply to INFO memory.
-    pub fn read_policy(&mut self, reply: &[u8]) {
+    pub fn read_policy(&mut self, reply: &[u8], view: &mut View) {
         let info = String::from_utf8_lossy(reply);
+        view.is_out_of_memory = is_out_of_memory(&info);
         (self.evicts, self.may_ask) = (evicts(&info), !reply.starts_with(b"-"));
         self.may_have_evicted |= self.evicts || !self.may_ask;
         self.has_evicted = self.evicts || self.has_evicted && Rule::Evicted.holds();

@@ -171,7 +171,7 @@ impl Replica {
             }
             Reading::Listing(scan) => self.on_listed_keys(scan.read(replies), cx),
             Reading::Touched(keys) => self.on_touched(keys, replies, cx),
-            Reading::Policy => self.eviction.read_policy(replies.take_one()),
+            Reading::Policy => self.eviction.read_policy(replies.take_one(), &mut cx.view),
             Reading::Libraries => self.libraries.on_list(replies.take_one(), &cx.recorder),
             Reading::Limits { tasks, lengths } => self.limits.on_reading(tasks, &lengths, replies),
             Reading::Ignored => _ = replies.next(),

@@ -194,7 +194,7 @@ impl Replica {
         };
         let is_first_answer = !self.session.has_answered();
         self.markers.on_read(Value::of(position).text());
-        self.eviction.read_policy(info);
+        self.eviction.read_policy(info, &mut cx.view);
         self.limits.on_configuration(limits);
         self.audit.on_greeting(info, self.eviction.evicts(), cx);
         self.archive.on_greeting(info, config, self.store.floor());
@@ -236,7 +236,10 @@ impl Replica {
         // A replay onto keys that have only lost their marker would repeat writes.
         let (unmarked, unmarked_decision) =
             if marker.is_none() && keys > 0 { (self.streams.known().clone(), executed) } else { Default::default() };
+        let has_kept_keys =
+            !unmarked.is_empty() && self.audit.flushes.has_suspects() && !self.audit.flushes.is_urgent();
         self.phase.set_survey(Survey {
+            unmarked_dropped: if has_kept_keys { self.store.floor().beyond(&Vector::default()) } else { 0 },
             marker,
             last_keys,
             keys,

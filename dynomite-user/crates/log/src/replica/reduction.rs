@@ -24,6 +24,7 @@ use crate::message::{Content, Image, Trouble};
 use crate::position::Vector;
 use crate::record::Record;
 use crate::reduced::{Dropped, Verdict};
+use crate::rules::Rule;
 use crate::stale::{Saved, Staleness};
 use crate::version::Version;
 use crate::view::View;
@@ -269,12 +270,13 @@ impl Replica {
         cx: &mut Context,
     ) -> Verdict {
         if dropped != Dropped::Reduced {
-            // The flushes outlast the keys.
-            let is_flushed = dropped == Dropped::Unknown
+            // The flushes outlast the keys. A known overwrite counts, too, whatever else is forgotten.
+            let is_overwritten = || self.reduced.get(&effect.key).is_some_and(|one| one.overwritten > entry.stamp());
+            let is_void = dropped == Dropped::Unknown
                 && effect.has_key()
                 && !effect.is_image()
-                && self.reduced.is_flushed(&effect.key, entry.stamp());
-            return Verdict { effect: Some(effect).filter(|_| !is_flushed), dropped, ..Verdict::default() };
+                && (self.reduced.is_flushed(&effect.key, entry.stamp()) || is_overwritten() && Rule::Reduction.holds());
+            return Verdict { effect: Some(effect).filter(|_| !is_void), dropped, ..Verdict::default() };
         }
         let key = effect.key.clone();
         let is_overruled = self.dirty.stale().get(&key) >= Some(Staleness::Ahead)

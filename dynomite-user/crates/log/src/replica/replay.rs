@@ -1,10 +1,11 @@
-//! Keeps keys alive while a datastore that has restarted gets entries again.
+//! Keeps keys alive while a datastore that has restarted gets entries again, or gets those of its absence.
 //!
-//! Those entries are as old as the datastore's last save, so many of their deadlines have passed. A key must not expire by such a
+//! Those entries may be as old as the datastore's last save, so many of their deadlines have passed. A key must not expire by such a
 //! deadline if a later entry has found the key with it and has extended it: after a power failure no replica would have the key.
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -12,16 +13,20 @@ use super::Replica;
 use crate::effect::{Effect, Kind};
 use crate::entry::Entry;
 use crate::merge::may_have_expired;
+use crate::position::Vector;
 use crate::rules::Rule;
 use crate::view::View;
+
+/// An entry that has waited so long for the datastore is treated like one that is applied again.
+const LATE_AFTER: Duration = Duration::from_millis(500);
 
 /// For each key and deadline the last effect that has replaced it: its entry, and the address of its command in that entry.
 type Replacements = HashMap<(Bytes, u64), (Arc<Entry>, usize)>;
 
 #[derive(Clone, Default)]
 pub struct Replay {
-    /// It is built when the first deadline has passed, and dropped behind the last entry that is applied again.
-    replacements: Option<Replacements>,
+    /// It is built when the first deadline has passed, and dropped behind the entries that the log had then.
+    replacements: Option<(Replacements, Vector)>,
     has_begun: bool,
 }
 
@@ -33,20 +38,19 @@ impl Replay {
 
     /// The datastore gets an entry.
     #[inline]
-    pub fn on_entry(&mut self, is_new: bool) {
+    pub fn on_entry(&mut self, entry: &Entry, is_new: bool) {
         self.has_begun |= !is_new;
-        self.replacements.take_if(|_| is_new);
+        self.replacements.take_if(|(_, logged)| !entry.is_within(logged));
     }
 }
 
 impl Replica {
-    /// Returns true if an effect that is applied again sets a deadline that may have passed, and that a later effect replaces.
+    /// Returns true if an effect that is applied again or late sets a deadline that may have passed, and that a later effect replaces.
     pub(super) fn is_replaced_later(&mut self, entry: &Entry, effect: &Effect, view: &View) -> bool {
         let has_passed = |deadline: &u64| may_have_expired(deadline.cast_signed(), view.wall_micros / 1000);
-        let Some(deadline) = effect.head.deadline.filter(has_passed).filter(|_| !self.streams.is_new(entry)) else {
-            return false;
-        };
-        let replacements = self.replay.replacements.get_or_insert_with(|| {
+        let is_late = |_: &u64| !self.streams.is_new(entry) || self.store.age_of(entry, view.now) >= LATE_AFTER;
+        let Some(deadline) = effect.head.deadline.filter(has_passed).filter(is_late) else { return false };
+        let (replacements, _) = self.replay.replacements.get_or_insert_with(|| {
             let mut all = Replacements::new();
             for later in self.store.beyond(&self.applied).filter(|_| Rule::Replay.holds()) {
                 // The key is needed as a source, too. `end_source` gives it its deadline back.
@@ -58,7 +62,7 @@ impl Replica {
                     all.extend(u64::try_from(change.head.probe).ok().map(|found| ((change.key, found), place)));
                 }
             }
-            all
+            (all, self.store.logged().clone())
         });
         replacements.get(&(effect.key.clone(), deadline)).is_some_and(|(later, address)| {
             let is_same = (later.origin, later.number) == (entry.origin, entry.number);

@@ -140,8 +140,14 @@ impl Router {
 
     pub(super) fn reply(&mut self, task: &Task, (to, id): (NodeId, u64), answer: Message, cx: &mut Context) {
         cx.calls.on_answer(to, id, &answer);
-        // A call that has waited here is not repeated, and a relay might lose its answer.
-        if task.blocking.is_some() { cx.send_through(to, to, answer) } else { cx.send(to, answer) }
+        let is_short = matches!(&answer, Message::Answer { outcome: Ok(one), .. } if one.frames.len() <= SHORT_BYTES);
+        match task.blocking {
+            // A call that has waited here is not repeated, and a relay might lose its answer.
+            Some(_) => cx.send_through(to, to, answer),
+            // The follower needs none of the entries in the backlog for that reply.
+            None if is_short && task.reader.is_some() && !task.call.is_cached => cx.send_ahead(to, answer),
+            None => cx.send(to, answer),
+        }
     }
 
     pub(super) fn bounce(&mut self, number: u64, cx: &mut Context) {

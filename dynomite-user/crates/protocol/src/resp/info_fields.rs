@@ -11,6 +11,12 @@ pub fn evicts(info: &str) -> bool {
     differs("maxmemory", "0") && differs("maxmemory_policy", "noeviction")
 }
 
+/// Returns true if the datastore refuses the writes that need memory, according to `INFO memory`.
+pub fn is_out_of_memory(info: &str) -> bool {
+    let [used, limit] = ["used_memory", "maxmemory"].map(|field| value_of(info, field)?.parse::<u64>().ok());
+    !evicts(info) && limit.is_some_and(|limit| limit > 0 && used > Some(limit))
+}
+
 /// Returns the number of each database that has keys, and how many, according to `INFO keyspace`.
 pub fn keyspace(info: &str) -> impl Iterator<Item = (u32, u64)> {
     info.lines().filter_map(|line| {
