@@ -202,6 +202,28 @@ fn a_long_backlog_crosses_the_distance_once() {
 }
 
 #[test]
+fn the_keys_of_an_outage_cross_a_slow_link_once() {
+    // The large values take longer than an answer may take on a free link.
+    for (keys_written, bytes, seconds) in [(400, 5000, 14), (2, 700_000, 10)] {
+        let mut world = start(&[3, 3], SMALL_DISK);
+        cut(&mut world, 3);
+        for key in 0..keys_written {
+            world.send(3, 3, &words(&format!("SET {key} {}", "x".repeat(bytes))));
+            world.run(if bytes > LIMIT { 2000 } else { 20 });
+            assert_eq!(replies(&mut world, 3), "+OK\r\n");
+        }
+        world.nodes[3..].iter_mut().for_each(|node| node.bandwidth = Some(250_000));
+        let sent = |world: &World| world.nodes[3..].iter().map(|node| node.sent.1).sum::<u64>();
+        let before = sent(&world);
+        world.cuts.clear();
+        world.run(1000 * seconds);
+        assert_eq!([0, 1, 2].map(|at| count_keys(&mut world, at)), [keys_written as i64; 3]);
+        let (sent, needed) = (sent(&world) - before, (keys_written * bytes) as u64);
+        assert!(sent < needed * 3 / 2, "{sent} bytes for {needed}");
+    }
+}
+
+#[test]
 fn a_rack_that_returns_over_a_slow_link_serves_and_is_shown_as_behind_until_it_has_all_keys() {
     for disk_factor in [SMALL_DISK, LARGE_DISK] {
         let mut world = start(&[3], disk_factor);
@@ -229,6 +251,10 @@ fn a_rack_that_has_written_much_serves_its_clients_while_the_others_fetch_that()
     let failures = |disk_factor| {
         let mut world = start(&[3], disk_factor);
         cut(&mut world, 2);
+        // A datastore on a new connection is compared with the others, which have more keys.
+        world.disconnect(2);
+        world.run(500);
+        ask(&mut world, 0, 0, &(0..300).fold("MSET".to_owned(), |line, key| format!("{line} more{key} 1")));
         [0, 2].into_iter().for_each(|at| overflow(&mut world, at));
         world.nodes.iter_mut().for_each(|node| node.bandwidth = Some(60_000));
         world.cuts.clear();
@@ -239,7 +265,7 @@ fn a_rack_that_has_written_much_serves_its_clients_while_the_others_fetch_that()
         let failures = (1..=16).filter(is_wrong).count();
         world.nodes.iter_mut().for_each(|node| node.bandwidth = None);
         world.run(5000);
-        assert_eq!(keys(&mut world).len(), 202);
+        assert_eq!(keys(&mut world).len(), 502);
         failures
     };
     let [right, wrong] = with_and_without(Rule::Apart, || [SMALL_DISK, LARGE_DISK].map(failures));

@@ -53,6 +53,21 @@ fn costs(clients: usize) -> [[u64; 3]; 3] {
 }
 
 #[test]
+fn many_elements_reach_as_many_clients_of_a_follower_in_order_and_in_a_few_round_trips() {
+    let mut world = World::new(fastrand::Rng::with_seed(1), &[3]);
+    world.run(8000);
+    for client in FIRST_CLIENT..FIRST_CLIENT + 300 {
+        world.send(2, client, &words("BLPOP q 0"));
+        world.run(10);
+    }
+    let elements: String = (FIRST_CLIENT..FIRST_CLIENT + 300).map(|element| format!(" {element}")).collect();
+    assert_eq!(ask(&mut world, 0, 0, &format!("RPUSH q{elements}")), ":300\r\n");
+    world.run(500);
+    assert_eq!(world.replies.len(), 300);
+    assert!(world.replies.iter().all(|(client, reply)| reply.ends_with(format!("\n{client}\r\n").as_bytes())));
+}
+
+#[test]
 fn the_cost_of_a_waiting_client_does_not_grow_with_their_number() {
     let ([few_arrival, few_idle, few_end], [arrival, idle, end]) = (costs(250), costs(1000));
     assert_eq!(idle[0], 0, "calls that were examined in an idle second");

@@ -123,7 +123,7 @@ documents! {
     struct Finding { level: String, subject: String, finding: String, action: String }
     /// A node that has the log, or says in `state` why not. `leader` is empty while there is none; an election then needs the `awaited` replicas.
     struct LogStatus { enabled: bool, state: String, leader: String, awaited: String, bytes: u64, conflicts: u64, images: u64,
-        keys_copied: u64, keys_refused: u64, keys_in_doubt: u64, version: u64, version_max: u64,
+        keys_copied: u64, keys_refused: u64, keys_in_doubt: u64, keys_stale: u64, version: u64, version_max: u64,
         /// The greatest difference to the clock of another replica. `clock_wrong`: most replicas disagree with this node.
         clock_difference_seconds: u64, clock_wrong: bool,
         /// The replicas whose writes cannot be merged with this node's.

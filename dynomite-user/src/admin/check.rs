@@ -239,6 +239,10 @@ fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
             let finding = "its datastore has lost most of its keys since the node's start, and was rebuilt for that";
             found.warning(address, finding, "look for a client that flushes the datastore, and check its clock");
         }
+        if log.keys_stale > 0 {
+            let finding = format!("its datastore still lacks the writes of a long outage to {} keys", log.keys_stale);
+            found.problem(address, finding, "wait while it copies them, and check its links if the number stays");
+        }
         if log.keys_refused > 0 {
             let finding = format!("its datastore refuses {} keys", log.keys_refused);
             found.problem(address, finding, "read the node's log, and upgrade that datastore or delete the keys");
@@ -430,6 +434,10 @@ mod tests {
         finds("PROBLEM  b:1: its datastore refuses 2 keys", |report| {
             let leader = "a:1".into();
             report.figures.log = Some(api::LogStatus { enabled: true, leader, keys_refused: 2, ..Default::default() });
+        });
+        finds("PROBLEM  b:1: its datastore still lacks the writes of a long outage to 7 keys", |report| {
+            let leader = "a:1".into();
+            report.figures.log = Some(api::LogStatus { enabled: true, leader, keys_stale: 7, ..Default::default() });
         });
         for (line, clock_difference_seconds, clock_wrong) in [
             ("PROBLEM  b:1: its clock is up to 1m 30s away", 90, true),

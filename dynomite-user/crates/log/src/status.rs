@@ -112,6 +112,8 @@ pub struct Status {
     pub unapplied: u64,
     pub keys_in_doubt: usize,
     pub keys_refused: usize,
+    /// The keys of a long outage that still wait for their copies.
+    pub keys_stale: usize,
     pub peers: Vec<PeerLag>,
     /// The other replicas of a shard could elect no leader without this node.
     pub is_needed: bool,
@@ -148,6 +150,7 @@ impl Status {
         self.unapplied += shard.unapplied;
         self.keys_in_doubt += shard.keys_in_doubt;
         self.keys_refused += shard.keys_refused;
+        self.keys_stale += shard.keys_stale;
         for lag in shard.peers {
             match self.peers.iter_mut().find(|one| one.id == lag.id) {
                 Some(one) => (one.entries, one.age) = (one.entries + lag.entries, one.age.max(lag.age)),

@@ -8,8 +8,32 @@ use bytes::Bytes;
 /// Waiters of one kind compete for the same elements, so only the first of them tries again. `None`: each one does.
 pub type WaiterKind = Option<bool>;
 
-/// The waiters of one key: those that each try again, and then those of each kind. Tasks are numbered by their arrival.
-type Queues = [BTreeSet<u64>; 3];
+/// The waiters of one key: those that each try again, and then those of each kind.
+type Queues = [Queue; 3];
+
+#[derive(Clone, Default)]
+struct Queue {
+    /// Tasks are numbered by their arrival.
+    tasks: BTreeSet<u64>,
+    /// The last task that an ending one has woken since an attempt has found nothing, and whether any has ended since.
+    woken: u64,
+    has_served: bool,
+}
+
+impl Queue {
+    /// Each waiter that leaves may have left elements, so the next one tries. From the second one on, two do: many elements
+    /// then reach many waiters in a few round trips to the leader.
+    fn remove(&mut self, task: u64, woken: &mut Vec<u64>) {
+        let is_first = self.tasks.first() == Some(&task);
+        if self.tasks.remove(&task) && (is_first || task <= self.woken) {
+            let count = 1 + usize::from(std::mem::replace(&mut self.has_served, true));
+            for next in self.tasks.range(self.woken.max(task) + 1..).take(count) {
+                woken.push(*next);
+                self.woken = *next;
+            }
+        }
+    }
+}
 
 #[derive(Clone, Default)]
 pub struct Waiters {
@@ -25,21 +49,25 @@ impl Waiters {
 
     pub fn add(&mut self, task: u64, kind: WaiterKind, keys: &[Bytes]) {
         let queue = kind.map_or(0, |kind| 1 + usize::from(kind));
-        keys.iter().for_each(|key| _ = self.by_key.entry(key.clone()).or_default()[queue].insert(task));
+        keys.iter().for_each(|key| _ = self.by_key.entry(key.clone()).or_default()[queue].tasks.insert(task));
     }
 
-    /// The next waiter tries again if this one was the first, because it may have left elements.
     pub fn remove(&mut self, task: u64, keys: &[Bytes]) {
         for key in keys {
-            let Some(queues) = self.by_key.get_mut(key) else { continue };
-            for (number, queue) in queues.iter_mut().enumerate() {
-                if queue.remove(&task) && number > 0 {
-                    self.woken.extend(queue.first().filter(|next| **next > task));
-                }
-            }
-            if queues.iter().all(BTreeSet::is_empty) {
+            let Some([each, kinds @ ..]) = self.by_key.get_mut(key) else { continue };
+            each.tasks.remove(&task);
+            kinds.iter_mut().for_each(|queue| queue.remove(task, &mut self.woken));
+            if kinds.iter().chain([&*each]).all(|queue| queue.tasks.is_empty()) {
                 self.by_key.remove(key);
             }
+        }
+    }
+
+    /// An attempt has found nothing under these keys.
+    pub fn on_empty(&mut self, keys: &[Bytes]) {
+        for key in keys {
+            let queues = self.by_key.get_mut(key).into_iter().flatten();
+            queues.for_each(|queue| (queue.woken, queue.has_served) = (0, false));
         }
     }
 
@@ -49,7 +77,7 @@ impl Waiters {
             && let Some([each, kinds @ ..]) = self.by_key.get(key)
         {
             let start = self.woken.len();
-            self.woken.extend(each.iter().chain(kinds.iter().filter_map(BTreeSet::first)));
+            self.woken.extend(each.tasks.iter().chain(kinds.iter().filter_map(|queue| queue.tasks.first())));
             self.woken[start..].sort_unstable();
         }
     }

@@ -142,6 +142,7 @@ impl LogStatus {
             lost_entries: log["lost_entries"].as_u64().unwrap_or(0),
             lost_in_conflicts: log["lost_in"] == "conflicts",
             reduced_percent: log["reduced_percent"].as_u64().unwrap_or(0),
+            keys_stale: log["keys_stale"].as_u64().unwrap_or(0),
             shortfalls: log["shortfalls"].as_u64().unwrap_or(0),
             enabled: log["enabled"] == 1,
             state,

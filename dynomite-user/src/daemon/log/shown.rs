@@ -150,6 +150,7 @@ impl Sections for ShownLog {
         );
         section.gauge("unapplied_entries", "entries that the datastore does not have yet", status.unapplied);
         section.gauge("keys_in_doubt", "keys that wait for an image or a copy", status.keys_in_doubt as u64);
+        section.gauge("keys_stale", "keys of a long outage that wait for their copies", status.keys_stale as u64);
         section.gauge("keys_refused", "keys whose value the datastore refuses", status.keys_refused as u64);
         let counts = &status.counts;
         let prefixes: Vec<String> = counts.foreign_keys.prefixes.iter().map(|prefix| format!("'{prefix}'")).collect();

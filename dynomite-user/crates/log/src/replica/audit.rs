@@ -142,9 +142,9 @@ impl Audit {
         self.counts.clone().unwrap_or_default()
     }
 
-    /// Returns why the datastore must not serve.
-    pub fn obstacle(&self) -> Option<&'static str> {
-        if self.check.as_ref().is_some_and(|check| check.own.is_new) {
+    /// Returns why the datastore must not serve. `is_apart`: it has served during an outage, which explains other counts.
+    pub fn obstacle(&self, is_apart: bool) -> Option<&'static str> {
+        if self.check.as_ref().is_some_and(|check| check.own.is_new && (check.follows_flush || !is_apart)) {
             return Some("the datastore has few keys, and is being compared with another replica");
         }
         (self.awaits_witness && self.flushes.is_urgent() && Rule::AbsentWitness.holds())

@@ -96,7 +96,7 @@ impl Replica {
         let is_read_only = flight.write_error.is_some();
         // An image would spread the absence of a key that a wrong clock has expired.
         let may_write = self.phase.is_whole() && !self.session.is_refused() && self.listing.is_none();
-        let may_write = may_write && !cx.defers_to_clock() && self.audit.obstacle().is_none();
+        let may_write = may_write && !cx.defers_to_clock() && self.audit.obstacle(self.is_apart()).is_none();
         // The marker of the next entry stands for all earlier ones of its stream.
         let may_write = may_write && !is_read_only && flight.applied.includes(&self.own_entries());
         let may_write = may_write && !self.waits_for_stream(flight, cx);

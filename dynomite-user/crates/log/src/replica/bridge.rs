@@ -153,6 +153,7 @@ impl Replica {
         let is_asked = |list: &mut List| list.asked.is_some_and(|(id, _)| id == page.id);
         let Some(mut list) = self.bridge.list.take_if(is_asked).filter(|_| self.phase.is_whole()) else { return };
         self.reduced.begin(self.store.floor());
+        self.streams.on_fed(list.source, cx);
         // If the datacenter has begun another stream of decisions, any key may lack one.
         let (stream, is_near) = (self.election.base().stream, cx.is_near(list.source));
         let is_new = is_near && page.stream != stream;

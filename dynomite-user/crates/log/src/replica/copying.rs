@@ -79,6 +79,7 @@ pub struct Copying {
 impl Copying {
     pub fn forget_question(&mut self, to: NodeId) {
         self.has_timed_out &= self.asked.take_if(|asked| asked.to == to).is_none();
+        self.overtaken = None;
     }
 
     pub fn pending(&self) -> impl Iterator<Item = &Vector> {
@@ -97,11 +98,15 @@ impl Copying {
     fn on_answer(&mut self, id: u64, from: NodeId, images: &[Image], now: Moment) {
         let bytes: usize = images.iter().map(|image| image.key.len() + image.dump.as_ref().map_or(0, Bytes::len)).sum();
         (self.has_timed_out, self.answered) = (false, Some((from, now)));
-        let Some(asked) = &mut self.asked else { return self.overtaken = None };
+        let Some(asked) = self.asked.as_mut().filter(|asked| asked.id == id) else {
+            // The question that was to replace this one may be slower still.
+            self.overtaken = self.asked.take().map(|asked| asked.id).filter(|_| images.len() != PART_KEYS).or(Some(id));
+            return;
+        };
         (asked.received, asked.heard_at) = ((asked.received.0 + images.len(), asked.received.1 + bytes), now);
-        if images.len() != PART_KEYS || asked.received.0 >= asked.keys || asked.id != id {
+        if images.len() != PART_KEYS || asked.received.0 >= asked.keys {
             let Question { received, sent_at, .. } = *asked;
-            (self.asked, self.overtaken) = (None, None);
+            self.asked = None;
             self.portion.adapt(received.1, now.since(sent_at));
             self.adapt(received, self.portion.bytes());
         }
@@ -165,10 +170,12 @@ impl Replica {
         if !self.dirty.wants_any() || cx.now < copying.asks_at || !self.phase.follows_log() {
             return;
         }
-        if let Some(asked) =
-            copying.asked.as_mut().filter(|one| cx.peers.is_delayed(one.to, cx.now) && one.received.0 > 0)
-        {
+        // A repeated question would put the same values into the backlog again.
+        if let Some(asked) = copying.asked.as_mut().filter(|one| cx.peers.is_delayed(one.to, cx.now)) {
             asked.heard_at = cx.now;
+            if !self.dirty.stale().is_empty() {
+                self.streams.on_fed(asked.to, cx);
+            }
         }
         let is_pending = |Question { to, heard_at: at, .. }: &Question| {
             // A source that dumps a large key reports that it is unable. A rebuild has time, and spares the next source.
@@ -181,8 +188,11 @@ impl Replica {
             (copying.turn, copying.has_timed_out) = (copying.turn + 1, true);
         }
         copying.answers.retain(|(_, _, at)| cx.now.since(*at) < ANSWER_TIMEOUT);
-        let is_slow =
-            |one: Question| !cx.is_near(one.to) && one.received.0 == 0 && cx.now.since(one.sent_at) >= FAR_PATIENCE;
+        // No client waits for the keys of a long outage, and the replicas nearby lack them, too.
+        let is_awaited = self.dirty.stale().is_empty() || self.dirty.has_tainted();
+        let is_slow = |one: Question| {
+            is_awaited && !cx.is_near(one.to) && one.received.0 == 0 && cx.now.since(one.sent_at) >= FAR_PATIENCE
+        };
         let gives_way =
             |one: Question| self.phase.is_whole() && (!cx.peers.follows_log(one.to, cx.now) || is_slow(one));
         if copying.asked.is_some_and(|asked| !gives_way(asked))
@@ -226,7 +236,7 @@ impl Replica {
                 let id = cx.random.u64(..);
                 let asked =
                     Question { id, to: source, sent_at: cx.now, heard_at: cx.now, keys: keys.len(), received: (0, 0) };
-                copying.overtaken = copying.asked.replace(asked).map(|earlier| earlier.id);
+                copying.overtaken = copying.asked.replace(asked).map(|earlier| earlier.id).or(copying.overtaken);
                 copying.asks_at = cx.now + Duration::from_secs(1) * keys.len() as u32 / rate;
                 return cx.send(source, Message::Want { id, keys, after: self.applied.clone() });
             }

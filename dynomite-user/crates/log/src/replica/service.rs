@@ -57,7 +57,7 @@ impl Replica {
             Some((why, Fitness::Unable))
         } else if view.defers_to_clock() {
             Some(("this host's clock differs from those of the other replicas", Fitness::Unable))
-        } else if let Some(why) = self.audit.obstacle() {
+        } else if let Some(why) = self.audit.obstacle(self.is_apart()) {
             Some((why, Fitness::Unable))
         } else if self.dirty.has_tainted() {
             Some(("keys are being copied from another replica", Fitness::Behind))
@@ -194,6 +194,7 @@ impl Replica {
             diverged_entries: self.diverged_entries(view),
             unapplied: self.store.logged().beyond(&self.applied),
             keys_in_doubt: self.dirty.len(),
+            keys_stale: self.dirty.stale().len(),
             keys_refused: self.dirty.refused().len(),
             peers: view.others().map(lag).collect(),
             ..Status::default()

@@ -106,6 +106,9 @@ impl Router {
                 Err(failure) => failure.is_transient(),
             };
             blocking.has_waited |= outcome.is_ok();
+            if goes_on {
+                cx.waiters.on_empty(&blocking.keys);
+            }
             match blocking.end(cx.now) {
                 _ if !goes_on => {}
                 Some(end) => return self.finish(number, replies(end), applied, cx),
