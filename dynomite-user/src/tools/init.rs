@@ -33,7 +33,7 @@ pub struct Args {
     /// Create a password for clients and datastores, and a token for operators
     #[arg(long)]
     password: bool,
-    /// What the cluster is for [default: store]
+    /// The use of the cluster [default: store]
     #[arg(long, value_enum)]
     workload: Option<Workload>,
     /// The cluster's name [default: that of the directory, with a random suffix]

@@ -100,7 +100,8 @@ fn thread_time(load: Load, process: i32, is_writer: bool) -> Task {
             generator.run(time / 5)?;
             let before = machine::time_of_threads(process, thread);
             let done = generator.run(time)?;
-            Ok(Some((machine::time_of_threads(process, thread) - before).as_secs_f64() * 1e6 / done.requests as f64))
+            let spent = machine::time_of_threads(process, thread).saturating_sub(before);
+            Ok(Some(spent.as_secs_f64() * 1e6 / done.requests as f64))
         },
     )
 }

@@ -106,7 +106,7 @@ impl Coordinator {
         }
         match self.leave_series(ticket, at) {
             Some(Delivery { reply_to, transform, started }) => {
-                self.deliver(reply_to, transform, started, reply, now, effects)
+                self.deliver(reply_to, transform, started, reply, now, effects);
             }
             None => self.stats.bump(Stat::late_replies),
         }
