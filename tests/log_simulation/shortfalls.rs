@@ -286,22 +286,31 @@ fn a_flushed_leader_grants_no_held_lock_and_resets_no_counter() {
 
 #[test]
 fn a_flush_that_an_absent_replica_has_not_had_frees_no_lock_and_is_undone() {
-    let [right, wrong] = with_and_without(Rule::AbsentWitness, || {
+    // The flushed nodes restart never, before they have noticed the flush, or afterwards.
+    let case = |restart: Option<(u64, bool)>| {
         let mut world = cluster(&[3], false);
         write(&mut world, "old", 40, "");
         assert_eq!(ask(&mut world, 0, 0, &format!("{QUORUM};SET lock first")), "+OK\r\n+OK\r\n");
-        world.run(1500);
+        world.run(2500);
         world.kill(2, true);
         (0..2).for_each(|at| world.flush_datastore(at, Some(0)));
+        if let Some((millis, is_orderly)) = restart {
+            world.run(millis);
+            (0..2).for_each(|at| world.kill(at, is_orderly));
+            (0..2).for_each(|at| world.start(at));
+        }
         world.run(3000);
-        world.send(0, 0, &words("SETNX lock second"));
+        world.send(0, 9, &[words(QUORUM), words("SETNX lock second")].concat());
         world.run(6000);
-        let is_granted = replies(&mut world, 0) == ":1\r\n";
+        let is_granted = replies(&mut world, 9).ends_with(":1\r\n");
         world.start(2);
         world.run(8000);
         (is_granted, counts(&mut world))
-    });
-    assert_eq!((right, wrong.0), ((false, vec![41; 3]), true));
+    };
+    for restart in [None, Some((0, false)), Some((3000, false)), Some((3000, true))] {
+        let [right, wrong] = with_and_without(Rule::AbsentWitness, || case(restart));
+        assert_eq!((right, wrong.0), ((false, vec![41; 3]), true), "{restart:?}");
+    }
 }
 
 #[test]

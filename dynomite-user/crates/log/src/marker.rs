@@ -42,6 +42,18 @@ pub struct Author {
     pub ahead_until: u64,
     /// The datastore may have a part of the next batch. See `batch::stages`.
     pub is_open: bool,
+    pub flushes: FlushNote,
+}
+
+/// The facts by which the next process notices that another client has flushed the datastore.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FlushNote {
+    /// The datastore's count of flushes. `None`: it does not tell.
+    pub count: Option<u64>,
+    /// The largest database, and the number of binary digits of its size, which seldom changes.
+    pub largest: (u8, u8),
+    /// A flush has been noticed, and is not compared with the other replicas yet.
+    pub is_suspect: bool,
 }
 
 /// The part of a datastore's history that a replay cannot repeat.

@@ -147,6 +147,7 @@ impl Replica {
             era: cx.stamps.era(),
             ahead_until: cx.clocks.ahead_until(),
             is_open: false,
+            flushes: self.audit.flushes.note(&flight.flush_check),
         };
         let (is_whole, is_sealed) = (self.phase.is_whole(), self.phase.stop() == Stop::Sealed);
         invariant!(!is_sealed || is_whole && self.dirty.is_empty(), "a sealed marker says all about its datastore");

@@ -19,6 +19,7 @@ use crate::context::Context;
 use crate::effect::integer;
 use crate::entry::Term;
 use crate::key_counts::Class;
+use crate::marker::FlushNote;
 use crate::message::{Content, Sample};
 use crate::position::NodeId;
 use crate::rules::Rule;
@@ -117,6 +118,27 @@ impl OutsideFlushes {
             self.suspect_all(databases, has_evicted, has_fallen);
         }
         (self.expected, self.sizes) = (count, sizes);
+    }
+
+    /// Returns what the marker of a batch says.
+    pub fn note(&self, check: &FlushCheck) -> FlushNote {
+        let digits = self.sizes.iter().map(|size| (u64::BITS - size.keys.leading_zeros()) as u8);
+        FlushNote {
+            count: self.expected.map(|count| count.saturating_add(check.own)),
+            largest: (0..).zip(digits).max_by_key(|(_, digits)| *digits).filter(|_| check.own == 0).unwrap_or_default(),
+            is_suspect: self.is_urgent(),
+        }
+    }
+
+    /// Goes on from the marker of the previous process. Call it before the first `read`.
+    pub fn recall(&mut self, FlushNote { count, largest: (database, digits), is_suspect }: FlushNote, view: &View) {
+        self.expected = count;
+        if let Some(size) = self.sizes.get_mut(usize::from(database)).filter(|_| (1..=64).contains(&digits)) {
+            size.keys = 1 << (digits - 1);
+        }
+        if is_suspect {
+            self.suspect_all(view.settings.databases, false, |_| true);
+        }
     }
 
     fn is_unexpected(&self, count: Option<u64>, own: u64) -> bool {

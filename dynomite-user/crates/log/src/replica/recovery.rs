@@ -196,6 +196,9 @@ impl Replica {
         self.markers.on_read(Value::of(position).text());
         self.eviction.read_policy(info, &mut cx.view);
         self.limits.on_configuration(limits);
+        if let Some(author) = self.markers.last().and_then(|marker| marker.author).filter(|_| is_first_answer) {
+            self.audit.flushes.recall(author.flushes, cx);
+        }
         self.audit.on_greeting(info, self.eviction.evicts(), cx);
         self.archive.on_greeting(info, config, self.store.floor());
         self.session.on_greeted(cx.random.u64(1..));
