@@ -156,7 +156,8 @@ dyn_o_mite:
     # key: /etc/dynomite/datastore.key
 
   # Any client may send REPLICAOF, which empties the datastore. Otherwise the node accepts it only from a
-  # loopback address, in the states STANDBY and WRITES_ONLY.
+  # loopback address, in the states STANDBY and WRITES_ONLY. Any client may also send MONITOR, which otherwise
+  # needs a password or a loopback address.
   # true or false. Live
   allow_dangerous_commands: false
 
@@ -281,11 +282,15 @@ dyn_o_mite:
   # gossip, peers follow a node that returns at another address.
   # advertise: node1.example.com:8101
 
-  # With hash: redis_cluster, where clients reach this node: host or host:port. If unset, the address of
+  # Where clients of Sentinel or Redis Cluster reach this node: host or host:port. If unset, the address of
   # listen. Gossip distributes the address. Without gossip, and for TLS clients, all nodes must use the same
   # port. A TLS client is sent to the host of dyn_listen if listen is a loopback address, or if the client has
   # used that host.
   # advertise_clients: redis1.example.com:6379
+
+  # The names of masters under which clients of Redis Sentinel find a node of this cluster: see
+  # docs/clients.md. Without this option the name is mymaster.
+  # sentinel_names: mymaster
 
   # How keys become tokens. All nodes need the same hash, hash_tag and hash_prefixes. An existing cluster
   # cannot change them, because its keys would get other owners: restore a backup into a new cluster instead.

@@ -107,8 +107,10 @@ pub struct Answers {
     pub request_bytes: u64,
     pub replies: u64,
     pub reply_bytes: u64,
+    /// The replies that have the size of nil in RESP2 or RESP3. No bulk string has that size.
+    pub nils: u64,
 }
-const _: () = assert!(size_of::<Answers>() == 32);
+const _: () = assert!(size_of::<Answers>() == 40);
 
 // SAFETY: repr(C) integers without padding; every bit pattern is a value.
 #[cfg(feature = "user")]

@@ -48,6 +48,17 @@ pub fn answered(number: u32, replies: u64, bytes: u64) {
     }
 }
 
+/// A whole reply of this size went to the client in one piece.
+#[inline(always)]
+pub fn answered_whole(number: u32, bytes: u64) {
+    if (bytes == b"$-1\r\n".len() as u64 || bytes == b"_\r\n".len() as u64)
+        && let Some(answers) = ANSWERS.get_ptr_mut(number)
+    {
+        // SAFETY: as above.
+        unsafe { add(&raw mut (*answers).nils, 1) };
+    }
+}
+
 /// # Safety
 /// `number` is an aligned word that lives for as long as the program runs.
 #[inline(always)]

@@ -12,7 +12,7 @@ use dynomite_common::peek;
 use dynomite_common::reason::Reason;
 use dynomite_common::verifier::within;
 
-use crate::count::{answered, bump};
+use crate::count::{answered, answered_whole, bump};
 use crate::load::{self, KernelSocket};
 use crate::maps::{CLIENTS, CONFIG, LOCAL_ENDS, PORTS, SLOTS};
 use crate::notify::notify;
@@ -56,6 +56,7 @@ fn deliver(ctx: &SkMsgContext, slot: &Slot, index: u32, size: u64) -> Reason {
                 if rest == 0 && deliver_locally(ctx, slot) {
                     slot.local.reply_bytes.set(slot.local.reply_bytes.get() + size);
                     answered(slot.route.number(), 1, size);
+                    answered_whole(slot.route.number(), size);
                     complete(slot, index);
                     return Reason::LocalReplied;
                 }
@@ -68,6 +69,9 @@ fn deliver(ctx: &SkMsgContext, slot: &Slot, index: u32, size: u64) -> Reason {
             let verdict = unsafe { CLIENTS.redirect_msg(ctx, index, 0) };
             if verdict != i64::from(sk_action::SK_PASS) {
                 return Reason::ClientAway;
+            }
+            if rest == 0 && slot.reply.rest.get() == 0 {
+                answered_whole(slot.route.number(), size);
             }
             slot.reply.out.add(size);
             slot.reply.rest.set(rest);

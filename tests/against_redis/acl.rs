@@ -142,6 +142,7 @@ fn the_same_categories() {
     let is_extra = |name: &String| {
         name.starts_with("json.")
             || name.starts_with("dyno_")
+            || name.starts_with("sentinel|")
             || ["client|setinfo", "client|no-touch", "cluster|myshardid", "waitaof"].contains(&name.as_str())
     };
     let (ours, theirs) = ask(&["ACL", "CAT"]);

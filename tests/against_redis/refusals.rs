@@ -50,7 +50,7 @@ fn the_same_error_for_wrong_numbers_of_arguments() {
     let mut client = redis.client();
     for row in &COMMANDS {
         // Or of a later version of Redis.
-        let ours = ["json.", "dyno_", "client setinfo", "client no-touch", "cluster myshardid", "waitaof"]
+        let ours = ["json.", "dyno_", "sentinel ", "client setinfo", "client no-touch", "cluster myshardid", "waitaof"]
             .iter()
             .any(|ours| row.name.starts_with(ours))
             || LATER_ARITIES.contains(&row.full_name().as_str());

@@ -19,7 +19,7 @@ fn check(mut command: Command, script: &str, node: &Node) {
 }
 
 /// Finds a Python with this module, installed by `cargo xtask test` or by the system.
-fn python(interpreter: &str, module: &str, own: bool) -> Option<Command> {
+pub fn python(interpreter: &str, module: &str, own: bool) -> Option<Command> {
     let mut command = Command::new(need(interpreter)?);
     if !own {
         command.env("PYTHONPATH", tools().join("python"));
@@ -78,12 +78,16 @@ fn bullmq_gets_every_event_and_loses_no_job_when_the_leader_is_killed() {
     }
 }
 
-/// Returns the library with which `node` runs scripts.
 fn ioredis_command() -> Option<Command> {
+    node_command("ioredis")
+}
+
+/// Returns the command with which `node` runs scripts that use this package.
+pub fn node_command(package: &str) -> Option<Command> {
     let modules = tools().join("node/node_modules");
     let mut command = Command::new(need("node")?);
-    if !modules.join("ioredis").is_dir() {
-        skip("ioredis is not installed");
+    if !modules.join(package).is_dir() {
+        skip(&format!("{package} is not installed"));
         return None;
     }
     command.env("NODE_PATH", modules);

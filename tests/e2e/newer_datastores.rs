@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use dynomite_tests::cluster::Member;
 use dynomite_tests::datastore::{newer, with_newer};
-use dynomite_tests::{Client, Cluster, Datastore, Node, Shape, Value, until};
+use dynomite_tests::{Client, Cluster, Datastore, Node, NodeOptions, Shape, Value, until};
 
 /// Each datastore lacks some of these. The first word of a key is a hash tag.
 const LINES: &[&str] = &[
@@ -356,4 +356,28 @@ fn a_cluster_moves_between_redis_and_valkey_rack_by_rack() {
     }
     cluster.until_equal();
     assert_eq!((client.ask("FCALL f 0").integer(), client.ask("SCARD e").integer()), (Some(7), Some(2)));
+}
+
+#[test]
+fn an_acl_file_may_name_every_command_and_category_of_a_newer_datastore() {
+    with_newer(|| {
+        let Some(datastore) = Datastore::redis() else { return };
+        let mut direct = datastore.client();
+        let mut rules = |line: &str, sign: &str| -> String {
+            direct.ask(line).elements().iter().map(|name| format!(" {sign}{}", name.text())).collect()
+        };
+        let all = format!("user all on nopass ~*{}{}", rules("COMMAND LIST", "+"), rules("ACL CAT", "-@"));
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("users.acl");
+        let users = "user default on nopass ~* &* +@all -hexpire\nuser few on nopass ~* +hset +httl";
+        std::fs::write(&file, format!("{all}\n{users}\n")).unwrap();
+        let node = Node::start(NodeOptions::before(&datastore).line(&format!("acl_file: {}", file.display())));
+        let mut client = node.client();
+        assert_eq!(client.ask("HSET h f v"), Value::Integer(1));
+        assert!(client.ask("HEXPIRE h 100 FIELDS 1 f").text().starts_with("NOPERM"));
+        assert_eq!(client.ask("HPEXPIRE h 100000 FIELDS 1 f").elements(), [Value::Integer(1)]);
+        assert_eq!(client.ask("AUTH few any"), Value::ok());
+        assert!(!client.ask("HTTL h FIELDS 1 f").is_error());
+        assert!(client.ask("HPTTL h FIELDS 1 f").text().starts_with("NOPERM"));
+    });
 }

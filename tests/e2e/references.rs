@@ -115,3 +115,19 @@ fn the_metrics_reference_is_fresh() {
     );
     check_fresh("docs/reference/metrics.md", &page);
 }
+
+#[test]
+fn the_manual_lists_every_refused_command() {
+    use dynomite_protocol::Routing;
+    let page = include_str!("../../docs/commands.md");
+    let table: Vec<&str> =
+        page.split("\n## ").find(|part| part.starts_with("Refused commands")).unwrap().lines().collect();
+    let cells = table.iter().filter_map(|line| line.strip_prefix("| ")?.split(" |").next()).skip(1);
+    let mut listed: Vec<String> = cells.flat_map(|cell| cell.split(", ")).map(str::to_lowercase).collect();
+    let refused =
+        dynomite_protocol::resp::commands::COMMANDS.iter().filter(|row| matches!(row.routing, Routing::Refused(_)));
+    let mut refused: Vec<&str> = refused.map(|row| row.name).collect();
+    listed.sort_unstable();
+    refused.sort_unstable();
+    assert_eq!(listed, refused);
+}

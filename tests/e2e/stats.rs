@@ -46,8 +46,7 @@ fn requests_and_replies_come_to_the_same() {
     };
     let mut client = node.client();
     // Delayed (MULTI, BLPOP behind outstanding requests), rejected, unknown, with a wrong number of arguments.
-    let lines =
-        ["SET k v", "MULTI", "GET k", "EXEC", "GET k", "BLPOP none 0.01", "MONITOR", "NOSUCH a b", "GET", "GET k"];
+    let lines = ["SET k v", "MULTI", "GET k", "EXEC", "GET k", "BLPOP none 0.01", "SAVE", "NOSUCH a b", "GET", "GET k"];
     client.send(&lines.iter().flat_map(|line| words(line)).collect::<Vec<u8>>());
     lines.iter().for_each(|_| _ = client.reply());
     let requests = lines.len() as u64;

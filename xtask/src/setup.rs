@@ -184,10 +184,11 @@ fn distribution_client() {
     }
 }
 
-/// Two clients, and what opens the page at /ui in a browser and checks it.
+/// Three clients, and what opens the page at /ui in a browser and checks it.
 const NODE_PACKAGES: &[(&str, &str)] = &[
     ("bullmq", "bullmq@>=5"),
     ("ioredis", "ioredis@>=5"),
+    ("redis", "redis@>=5"),
     ("playwright-core", "playwright-core@1"),
     ("axe-core", "axe-core@4"),
 ];

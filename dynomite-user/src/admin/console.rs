@@ -3,6 +3,7 @@
 use dynomite_base::stats::histogram::MICROSECONDS;
 use dynomite_base::stats::slow_log::{SlowLogEntry, SlowLogKind};
 use dynomite_base::{Histogram, Stat, epoch_millis};
+use dynomite_state::ClientInfo;
 use dynomite_state::console::{Console, Info};
 
 use super::Admin;
@@ -17,8 +18,15 @@ impl Console for Admin {
         // It counts the peers when it is asked.
         self.sections();
         let hints = control.replication.hints.places(epoch_millis());
+        let count = |is_counted: fn(&ClientInfo) -> bool| {
+            control.clients.roster().values().filter(|info| is_counted(info)).count()
+        };
         let clients = vec![
             ("connected_clients", control.clients.count().to_string()),
+            ("blocked_clients", count(|info| info.activity.is_blocked()).to_string()),
+            ("tracking_clients", count(|info| info.session.tracking().is_some()).to_string()),
+            ("pubsub_clients", count(|info| info.begun.is_subscribed()).to_string()),
+            ("watching_clients", count(|info| info.begun.is_watching).to_string()),
             ("client_connections_accepted", total(Stat::client_accepted).to_string()),
             ("client_connections_refused", total(Stat::client_connections_refused).to_string()),
             ("client_connections_encrypted", total(Stat::client_connections_encrypted).to_string()),
@@ -43,7 +51,19 @@ impl Console for Admin {
             ("dynomite_hints", hints.iter().map(|(_, backlog)| backlog.keys).sum::<usize>().to_string()),
             ("dynomite_replicas_behind", hints.len().to_string()),
         ];
-        Info { clients, node }
+        // The datastore counts the log's own commands, and the writes of all nodes.
+        let own = [
+            ("total_connections_received", Stat::client_accepted),
+            ("total_commands_processed", Stat::client_requests),
+            ("keyspace_hits", Stat::read_hits),
+            ("keyspace_misses", Stat::read_misses),
+        ];
+        let own = own.into_iter().filter(|_| control.replication.mode.has_log());
+        Info { clients, own: own.map(|(name, stat)| (name, total(stat).to_string())).collect(), node }
+    }
+
+    fn is_ready(&self) -> bool {
+        self.not_ready().is_empty()
     }
 
     fn slow_requests(&self, most: usize) -> Vec<SlowLogEntry> {

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use dynomite_base::{ConfiguredAddress, HostPort};
 use dynomite_cluster::{Provider, ProviderSettings, Seed, Variable};
-use dynomite_ring::HashKind;
+use dynomite_protocol::Protocol;
 
 use crate::config::Config;
 
@@ -29,7 +29,7 @@ pub fn address(config: &Config, variable: Variable<'_>) -> HostPort {
     HostPort { host: found.unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string(), port: *port }
 }
 
-/// Returns where clients reach this node, if those of Redis Cluster ask for that: what `advertise_clients` names, else the host that other
+/// Returns where clients reach this node, if those of Redis Cluster or Sentinel ask for that: what `advertise_clients` names, else the host that other
 /// nodes know, with the port of `listen`. If that is a unix socket, `tls_listen` takes its place.
 pub fn clients(config: &Config, variable: Variable<'_>) -> Option<(String, u16)> {
     let listen =
@@ -40,7 +40,7 @@ pub fn clients(config: &Config, variable: Variable<'_>) -> Option<(String, u16)>
         let is_reached = !listen.is_wildcard() && config.advertise.is_none();
         (if is_reached { listen.host.clone() } else { address(config, variable).host }, listen.port)
     };
-    (config.partitioner.hash == HashKind::RedisCluster).then(|| named().unwrap_or_else(usual))
+    (config.protocol == Protocol::Resp).then(|| named().unwrap_or_else(usual))
 }
 
 /// Addresses that no machine has (RFC 5737 and 3849): the way there begins at the interface that leads to other networks.
@@ -106,7 +106,8 @@ mod tests {
             let announced = clients(&config, &|_| None).map(|(host, port)| format!("{host}:{port}"));
             assert_eq!(announced.as_deref(), wanted, "{text}");
         };
-        check_clients("10.0.0.9:8102", "", None);
+        check_clients("10.0.0.9:8102", "", Some("10.0.0.9:8102"));
+        check_clients("10.0.0.9:8102", "  data_store: 1\n", None);
         check_clients("10.0.0.9:8102", "  hash: redis_cluster\n", Some("10.0.0.9:8102"));
         check_clients("0.0.0.0:8102", "  hash: redis_cluster\n", Some("10.0.0.1:8102"));
         check_clients("0.0.0.0:8102", "  hash: redis_cluster\n  advertise_clients: x\n", Some("x:8102"));

@@ -111,6 +111,8 @@ pub struct Config {
     pub seed_file: Option<PathBuf>,
     pub advertise: Option<HostPort>,
     pub advertise_clients: Option<HostPort>,
+    /// Empty: the default.
+    pub sentinel_names: Vec<String>,
     pub partitioner: Partitioner,
     pub cluster_redirects: bool,
     pub database: u32,
@@ -228,6 +230,10 @@ impl Platform {
 }
 
 impl Config {
+    pub fn sentinel_names(&self) -> Vec<String> {
+        if self.sentinel_names.is_empty() { vec!["mymaster".to_owned()] } else { self.sentinel_names.clone() }
+    }
+
     pub fn served_databases(&self) -> Databases {
         // Several nodes may share a datastore, each with another `database`.
         let by_default = if self.database == 0 && self.protocol == Protocol::Resp { Database::COUNT_MAX } else { 1 };
@@ -292,6 +298,7 @@ impl Config {
             seed_file: None,
             advertise: None,
             advertise_clients: None,
+            sentinel_names: Vec::new(),
             partitioner: Partitioner::default(),
             cluster_redirects: false,
             database: 0,

@@ -135,7 +135,8 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Connections to the datastore use TLS. The fast path in the kernel is off then.";
             "allow_dangerous_commands" Flag, Is("false"), live allow_dangerous_commands,
                 "Any client may send REPLICAOF, which empties the datastore. Otherwise the node accepts it only from a \
-                 loopback address, in the states STANDBY and WRITES_ONLY.",
+                 loopback address, in the states STANDBY and WRITES_ONLY. Any client may also send MONITOR, which \
+                 otherwise needs a password or a loopback address.",
                 |config, value| config.allow_dangerous_commands = value.flag();
             "datastore_connections" Count(1, 255), Is("1"),
                 "Connections to the datastore, shared by all clients, of each worker.",
@@ -243,11 +244,15 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                  peers. With gossip, peers follow a node that returns at another address.",
                 |config, value| config.advertise = Some(advertised(value.text())?);
             "advertise_clients" Text, Absent("redis1.example.com:6379"),
-                "With hash: redis_cluster, where clients reach this node: host or host:port. If unset, the address of \
+                "Where clients of Sentinel or Redis Cluster reach this node: host or host:port. If unset, the address of \
                  listen. Gossip distributes the address. Without gossip, and for TLS clients, all nodes must use the \
                  same port. A TLS client is sent to the host of dyn_listen if listen is a loopback address, or if the \
                  client has used that host.",
                 |config, value| config.advertise_clients = Some(advertised(value.text())?);
+            "sentinel_names" Words, Absent("mymaster"),
+                "The names of masters under which clients of Redis Sentinel find a node of this cluster: see \
+                 docs/clients.md. Without this option the name is mymaster.",
+                |config, value| config.sentinel_names.push(value.text().to_owned());
             "hash" Choice(HASHES), Is("murmur"),
                 "How keys become tokens. All nodes need the same hash, hash_tag and hash_prefixes. An existing cluster \
                  cannot change them, because its keys would get other owners: restore a backup into a new cluster \

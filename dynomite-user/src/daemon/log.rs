@@ -1,9 +1,11 @@
 //! Gives `dynomite_mode`, which decides how the node replicates, its thread, the log's files and the writer's thread.
 
 pub mod lone_note;
+mod metrics;
 mod node;
 pub mod own_keys;
 pub mod resolution;
+mod saved_scripts;
 mod shown;
 pub mod staleness;
 
@@ -27,6 +29,7 @@ use super::state_file;
 use crate::config::{Config, Replication};
 use crate::log_writer::{Command, Options, Prepared};
 use node::{ConnectedNode, answer};
+use saved_scripts::SavedScripts;
 pub use shown::ShownLog;
 
 /// The inputs of `LogThread::start` from the stages of the start.
@@ -42,6 +45,7 @@ pub struct LogStart {
 pub struct LogThread {
     /// `None` until the log is chosen.
     writer: Arc<Mutex<Option<JoinHandle<()>>>>,
+    scripts: SavedScripts,
     pub shown: Arc<ShownLog>,
     /// The node has started without a mode. If it chooses plain replication, this thread examines the datastore.
     pub chooses: bool,
@@ -168,6 +172,7 @@ impl WriterThread for Writers {
             name: format!("dynomite-log-{:08x}", crc32fast::hash(cluster.config.dyn_listen.to_string().as_bytes())),
             clock: cluster.clock,
             writes: WriteTracker::new(control.requests.versions()),
+            stats: cluster.registry.log(),
         };
         let node = Box::new(ConnectedNode::new(cluster.clone(), node, self.io.clone()));
         *thread = Some(prepared.start(options, node, sender).expect("the thread of the log can be started"));
@@ -206,7 +211,8 @@ impl LogThread {
         let LogStart { prepared, io, jobs, fills, start } = start;
         let (chooses, view) = (cluster.control.replication.mode.phase() == Phase::Undecided, LogView::default());
         let shown = ShownLog { cluster: cluster.clone(), status: view.status.clone(), nodes: view.nodes.clone() };
-        let log = LogThread { writer: Arc::default(), shown: Arc::new(shown), chooses };
+        let scripts = SavedScripts::start(cluster.clone()).context("cannot start the thread that saves scripts")?;
+        let log = LogThread { writer: Arc::default(), scripts, shown: Arc::new(shown), chooses };
         let follower = Follower::new(cluster.clone(), jobs, view.clone(), start, fills);
         let mut writers =
             Writers { cluster, io, view, prepared: Some(prepared), ended: None, thread: log.writer.clone() };
@@ -221,5 +227,9 @@ impl LogThread {
     pub fn stop(self) {
         self.shown.cluster.log.iter().for_each(|inbox| inbox.send(Command::Stop));
         lock(&self.writer).take().into_iter().for_each(|thread| _ = thread.join());
+        let control = &self.shown.cluster.control;
+        if control.replication.mode.has_log() && control.requests.scripts().has_changes() {
+            self.scripts.save();
+        }
     }
 }

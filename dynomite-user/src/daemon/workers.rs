@@ -166,17 +166,19 @@ impl Workers {
         }
         parts.control.changes.listen(move |change| {
             mailboxes.iter().for_each(|mailbox| match change {
-                Change::State(_) | Change::WritePause | Change::Fence | Change::Datastore => {
+                Change::State(_) | Change::WritePause | Change::Fence | Change::Datastore | Change::Stopping => {
                     mailbox.send(event_loop::ControlMessage::State);
                 }
                 Change::Peer { verb, name } => {
                     mailbox.send(event_loop::ControlMessage::Peer { verb: *verb, name: name.clone() });
                 }
                 Change::Clients(ids) => mailbox.send(event_loop::ControlMessage::Close(ids.clone())),
+                Change::Monitored(line) => mailbox.send(event_loop::ControlMessage::Monitored(line.clone())),
                 Change::Cache(news) => mailbox.send(event_loop::ControlMessage::Cache(news.clone())),
                 // Levels are read where they are used. `drain` handles draining, because it needs a time limit.
                 Change::Levels
                 | Change::CacheListeners
+                | Change::Monitors
                 | Change::Users
                 | Change::Drain
                 | Change::Learn(_)
@@ -378,6 +380,7 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
             client_port: if let ConfiguredAddress::Tcp(listen) = &config.listen { listen.port } else { 0 },
             databases: config.served_databases(),
             names_clients: config.advertise_clients.is_some(),
+            sentinel_names: config.sentinel_names(),
             timeout: config.timeout,
             outstanding_max: config.max_msgs.div_ceil(workers),
             compares_clocks: config.protocol == Protocol::Resp,

@@ -56,6 +56,8 @@ pub enum ControlMessage {
     Topology(Arc<Topology>, PendingConfirmation),
     /// The log's writer has answered the calls with these numbers.
     Answers(Vec<(u64, Outcome)>),
+    /// A line for the clients that have sent MONITOR.
+    Monitored(Arc<[u8]>),
     Cache(CacheNews),
     /// A fast path that was unavailable at the start.
     Kernel(FastPathHandle),
@@ -168,6 +170,7 @@ pub(super) impl Worker {
                         );
                     }
                 }
+                Ok(ControlMessage::Monitored(line)) => self.coordinator.on_monitored(&line, &mut self.io),
                 Ok(ControlMessage::Cache(news)) => self.coordinator.on_cache_news(&news, &mut self.io),
                 Ok(ControlMessage::Kernel(handle)) => self.set_fast_path(handle),
                 Err(TryRecvError::Empty) => return,

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-use dynomite_base::Clock;
+use dynomite_base::{Clock, Stats};
 use dynomite_log::call::{Caller, Failure, Outcome, Submission};
-use dynomite_log::{Limits, NodeFacts, NodeId, Remainder, Ring, Settings, Status, Vector, Writer};
+use dynomite_log::{Limits, NodeFacts, NodeId, Observation, Remainder, Ring, Settings, Status, Vector, Writer};
 use dynomite_ring::{TokenSet, Topology};
 use dynomite_state::WriteTracker;
 use mio::{Poll, Registry, Waker};
@@ -39,6 +39,8 @@ pub trait Surroundings: Send {
     fn answer(&self, answers: Vec<(Caller, Outcome)>);
     /// Tells the clients that cache these keys to forget them.
     fn invalidate(&self, keys: Arc<[Key]>);
+    /// Counts an event in the node's metrics.
+    fn observe(&mut self, observation: Observation);
     /// When this returns, nothing reads a datastore that is not readable.
     fn set_readable(&mut self, is_readable: bool);
     fn show(&mut self, status: Status);
@@ -107,6 +109,7 @@ pub struct Options {
     pub name: String,
     pub clock: Clock,
     pub writes: WriteTracker,
+    pub stats: Arc<Stats>,
 }
 
 pub fn prepare() -> io::Result<(Prepared, Inbox)> {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use dynomite_base::Moment;
+use dynomite_base::{Moment, Stat, Stats};
 use dynomite_log::message::Envelope;
 use dynomite_log::outbox::{Outbox, PIECE_BYTES};
 use dynomite_log::{NodeId, Version, Writer};
@@ -194,6 +194,10 @@ impl Links {
         self.links.clear();
         self.dials.clear();
         std::mem::take(&mut self.by_peer).into_keys().for_each(|peer| writer.on_link_lost(peer));
+    }
+
+    pub fn count(&mut self, stats: &Stats) {
+        self.links.iter_mut().for_each(|(_, link)| link.pipe.count(stats, [Stat::peer_bytes_in, Stat::peer_bytes_out]));
     }
 
     /// Returns the links that may have bytes without another event.

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use dynomite_base::Moment;
+use dynomite_base::{Moment, Stat};
 use dynomite_log::record::Recovered;
 use dynomite_log::{EndTimer, Limits, NodeId, Output, Ring, Writer};
 use dynomite_ring::Topology;
@@ -279,6 +279,10 @@ impl Thread {
             let stream = self.surroundings.dial_datastore();
             self.datastore = stream.and_then(|stream| Pipe::new(stream, &self.registry, DATASTORE, self.now)).ok();
         }
+        self.links.count(&self.options.stats);
+        if let Some(pipe) = &mut self.datastore {
+            pipe.count(&self.options.stats, [Stat::datastore_bytes_in, Stat::datastore_bytes_out]);
+        }
         self.surroundings.show(self.writer.status());
     }
 
@@ -395,6 +399,7 @@ impl Thread {
             self.lose_datastore();
         }
         let has_lost_link = self.links.send(output.messages, &mut self.writer, self.now);
+        output.observations.into_iter().for_each(|observation| self.surroundings.observe(observation));
         if !output.answers.is_empty() {
             self.surroundings.answer(output.answers);
         }

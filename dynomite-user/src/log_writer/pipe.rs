@@ -2,7 +2,7 @@
 
 use std::io::{self, Read as _, Write as _};
 
-use dynomite_base::Moment;
+use dynomite_base::{Moment, Stat, Stats};
 use mio::{Interest, Registry, Token};
 
 use crate::net::stream::Stream;
@@ -22,13 +22,24 @@ pub struct Pipe {
     pub outbox: Vec<u8>,
     written: usize,
     pub heard_at: Moment,
+    /// The bytes that were read and written since `count`.
+    traffic: [u64; 2],
 }
 
 impl Pipe {
     pub fn new(mut stream: Stream, registry: &Registry, token: Token, now: Moment) -> io::Result<Pipe> {
         registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
         let (inbox, outbox) = Default::default();
-        Ok(Pipe { stream, is_established: false, is_readable: true, inbox, outbox, written: 0, heard_at: now })
+        Ok(Pipe {
+            stream,
+            is_established: false,
+            is_readable: true,
+            inbox,
+            outbox,
+            written: 0,
+            heard_at: now,
+            traffic: [0; 2],
+        })
     }
 
     pub fn unsent(&self) -> usize {
@@ -46,6 +57,7 @@ impl Pipe {
         let result = self.fill(is_closed);
         if self.inbox.len() > before {
             self.heard_at = now;
+            self.traffic[0] += (self.inbox.len() - before) as u64;
         }
         (self.inbox.len() > before, result)
     }
@@ -84,7 +96,7 @@ impl Pipe {
         while self.is_established && self.unsent() > 0 {
             match self.stream.write(&self.outbox[self.written..]) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(count) => self.written += count,
+                Ok(count) => (self.written, self.traffic[1]) = (self.written + count, self.traffic[1] + count as u64),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
@@ -98,6 +110,11 @@ impl Pipe {
             self.stream.flush_encrypted()?;
         }
         Ok(())
+    }
+
+    /// Adds the new traffic to the counters of received and of sent bytes.
+    pub fn count(&mut self, stats: &Stats, counters: [Stat; 2]) {
+        counters.into_iter().zip(std::mem::take(&mut self.traffic)).for_each(|(stat, bytes)| stats.add(stat, bytes));
     }
 
     /// Ends the connection with a reset, so that nothing of it arrives later.

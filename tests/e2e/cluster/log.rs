@@ -63,7 +63,7 @@ fn the_effects_of_a_script_do_not_depend_on_how_lua_holds_its_values() {
     assert!(refused.text().contains("LIMIT argument"), "{refused:?}");
     let refused = client.call(["EVAL", "redis.call('COPY', 'set', 'db') redis.call('COPY', 'set', 'x', 'Db', 3)", "0"]);
     assert!(refused.text().contains("cannot use COPY with DB") && client.ask("DEL db") == Value::Integer(1));
-    for command in ["'COPY', 'set', 'x', 'DB', 3", "'SELECT', 1"] {
+    for command in ["'COPY', 'set', 'x', 'DB', 3", "'SWAPDB', 0, 1"] {
         let caught = client.call(["EVAL", &format!("return redis.pcall({command}).err"), "0"]);
         assert!(!caught.is_error() && caught.text().contains("a script cannot use"), "{caught:?}");
     }

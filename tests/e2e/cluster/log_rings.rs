@@ -280,6 +280,8 @@ fn a_smaller_second_rack_leaves_no_hint_at_nodes_that_have_started_empty() {
     let shape = Shape::log(1, 1, 2).line("enable_gossip: true").line("fill_empty_datastore: true");
     let Some(mut cluster) = Cluster::start(shape) else { return };
     until("both are ready", || cluster.members.iter().all(|member| member.node.get("/readyz").starts_with("OK")));
+    let sees_joining = |member: &Member| member.node.get("/cluster_describe").contains("JOINING");
+    until("each knows that of the other", || !cluster.members.iter().any(sees_joining));
     fill(&cluster);
     add(&mut cluster, (1, 0), Datastore::redis().unwrap());
     until("all have the log", || cluster.members.iter().all(|member| state(&member.node) == "ready"));

@@ -24,7 +24,7 @@ fn has_first_key(name: &str) -> bool {
 }
 
 /// A cluster trims a stream exactly, also where `~` would let Redis keep more.
-fn with_exact_limit(words: &Words) -> Words {
+pub fn with_exact_limit(words: &Words) -> Words {
     let is = |at: usize, names: &[&str]| {
         words.get(at).is_some_and(|word| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes())))
     };

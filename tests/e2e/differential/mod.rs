@@ -3,6 +3,7 @@
 
 mod arguments;
 mod compare;
+mod connections;
 mod log;
 mod memcache;
 

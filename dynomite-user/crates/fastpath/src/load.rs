@@ -284,6 +284,7 @@ impl LoadedPrograms {
             request_bytes: sum.request_bytes + answers.request_bytes,
             replies: sum.replies + answers.replies,
             reply_bytes: sum.reply_bytes + answers.reply_bytes,
+            nils: sum.nils + answers.nils,
         })
     }
 }

@@ -10,7 +10,9 @@ use dynomite_ring::{PeerId, TokenSet};
 use serde::{Deserialize, Serialize};
 
 pub use crate::effect::forms::needs_leader;
+use crate::position::Vector;
 use crate::version::Version;
+pub use crate::waiters::{is_pop, sources};
 
 /// The reply to a blocking command whose wait ends with the log. The command has taken nothing.
 pub const ENDED: &[u8] = b"-ERR Dynomite: the cluster has changed to plain replication; send the command again\r\n";
@@ -61,6 +63,12 @@ pub struct Call {
     /// The client reads through the leader, so its reply need not wait for the datastore of its own node.
     #[serde(skip)]
     pub reads_by_leader: bool,
+    /// The number of requests, if the call comes from a worker.
+    #[serde(skip)]
+    pub requests: u32,
+    /// The call is a WAIT, whose client and time are in `wait`.
+    #[serde(skip)]
+    pub census: Option<Box<Census>>,
     /// The time limit in milliseconds, unless the call waits.
     pub timeout: u32,
 }
@@ -93,6 +101,21 @@ pub struct Barrier {
 
 impl Barrier {
     pub(crate) const HERE: Barrier = Barrier { peer: PeerId::SELF, is_patient: false };
+}
+
+/// A call that counts the replicas which have logged a client's writes, apart from one. The shard with the fewest counts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Census {
+    /// The call waits until so many have them.
+    pub wanted: usize,
+    pub writes: Vec<LastWrite>,
+}
+
+/// The entries with a client's last write in one shard. A replica that has them has its earlier writes, too.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LastWrite {
+    pub tokens: TokenSet,
+    pub entries: Vector,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,6 +163,8 @@ pub struct Replies {
     /// The datastore of the client's node lacks these writes until a barrier at `Level::One` has ended.
     #[serde(skip)]
     pub is_unapplied: bool,
+    #[serde(skip)]
+    pub last_writes: Vec<LastWrite>,
 }
 
 impl Replies {

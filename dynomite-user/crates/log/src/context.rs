@@ -11,6 +11,7 @@ use crate::cached_reads::CachedReads;
 use crate::call::{Caller, Outcome};
 use crate::executed::ExecutedCalls;
 use crate::message::{Envelope, Message};
+use crate::observation::Observation;
 use crate::position::{NodeId, Vector};
 use crate::record::{FilePiece, Frame, Record, Segment};
 use crate::recorder::Recorder;
@@ -37,6 +38,7 @@ pub struct ShardOutput {
     /// Each has its `Call::is_repeated`.
     pub moved: Vec<(Caller, bool)>,
     pub invalidated: Vec<Bytes>,
+    pub observations: Vec<Observation>,
 }
 
 /// The news of the replica for the router.

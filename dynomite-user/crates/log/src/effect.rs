@@ -9,6 +9,7 @@ pub mod misses;
 pub mod removals;
 mod reply;
 pub mod streams;
+pub mod unchanged;
 
 use std::borrow::Cow;
 

@@ -10,19 +10,21 @@
 //! |---|---|
 //! | `position`, `entry`, `effect`, `store` | the log in memory |
 //! | `call`, `router`, `executed`, `cached_reads` | a client's requests, the replica that executes them, and their repetitions |
+//! | `waiters`, `watches`, `census` | blocking commands, WATCH and WAIT |
 //! | `replica`, `batch`, `scan`, `marker`, `recorder` | the transactions on this node's datastore |
 //! | `merge`, `dirty`, `stale` | concurrent writes, and keys that need a copy |
 //! | `reduced`, `key_table` | what remains of the entries that an absent replica lacks |
 //! | `clocks`, `stamps` | the time that orders concurrent writes |
 //! | `history`, `identity`, `phase`, `key_counts`, `loss` | whose data count, and what a datastore is good for |
 //! | `election` | the leader of a datacenter, and its decisions |
-//! | `fault`, `health`, `status` | what keeps a replica from serving, and what operators see |
+//! | `fault`, `health`, `status`, `observation` | what keeps a replica from serving, and what operators see |
 //! | `shard`, `members`, `view`, `context`, `writer` | the replicas of one shard, and all shards of a node |
 //! | `message`, `outbox`, `peers`, `record`, `encoding`, `version` | the wire and the disk |
 
 mod batch;
 mod cached_reads;
 pub mod call;
+mod census;
 mod clocks;
 mod context;
 mod dirty;
@@ -42,6 +44,7 @@ mod marker;
 mod members;
 mod merge;
 pub mod message;
+mod observation;
 pub mod outbox;
 mod peers;
 mod phase;
@@ -75,6 +78,7 @@ pub use loss::Loss;
 pub use marker::may_have_wrong_keys;
 pub use marker::{ONLY_FIRST_DATABASE, first_marker};
 pub use members::Ring;
+pub use observation::{CallEnd, Observation};
 pub use position::{NodeId, Vector};
 pub use record::FilePiece;
 pub use recorder::bare_libraries;

@@ -172,6 +172,9 @@ pub(crate) enum Message {
     },
     /// An `Append` for whose acknowledgement no client waits. So that may travel with the follower's next message.
     QuietAppend(Box<Append>),
+    /// Asks for `Logged` as soon as the receiver has these entries.
+    WantLogged(Vector),
+    Logged(Vector),
 }
 
 impl Message {
@@ -180,7 +183,7 @@ impl Message {
         match self {
             Message::FullReport(..) | Message::VoteAfter { .. } => Version::HISTORIES,
             Message::Call { route: Route::HomeAfter(_) | Route::Read { .. }, .. } => Version::HISTORIES,
-            Message::QuietAppend(_) => Version::HISTORIES,
+            Message::QuietAppend(_) | Message::WantLogged(_) | Message::Logged(_) => Version::HISTORIES,
             Message::WantSample { .. } | Message::Sample(_) | Message::Accepted(_) => Version::HISTORIES,
             Message::Piece(_) | Message::Heartbeat { .. } | Message::HeartbeatReply { .. } => Version::HISTORIES,
             Message::WantPage { .. } | Message::Page(_) | Message::StampedImages { .. } => Version::HISTORIES,

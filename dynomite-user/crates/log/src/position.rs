@@ -73,7 +73,7 @@ impl Vector {
         other.iter().all(|(origin, number)| self.get(origin) >= number)
     }
 
-    pub(crate) fn join(&mut self, other: &Vector) {
+    pub fn join(&mut self, other: &Vector) {
         other.iter().for_each(|(origin, number)| self.raise(origin, number));
     }
 

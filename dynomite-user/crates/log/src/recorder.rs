@@ -31,11 +31,16 @@ const BEGIN: &[u8] = b"--[[dynomite]] ";
 const END: &[u8] = b" --[[end of dynomite]] ";
 const SCRIPT_BEGIN: &str = "return dyno_run(KEYS, ARGV, function(...)";
 const SCRIPT_END: &[u8] = b"\nend)";
+/// The globals beside `redis` through which a library could reach the datastore.
+const SHADOWED: [&str; 4] = ["server", "_G", "loadstring", "load"];
+/// A library of Valkey may read these while it is loaded. Redis would refuse that, and Valkey has only this version of Redis.
+const VALKEY_CONSTANTS: [&str; 3] = ["SERVER_NAME", "VALKEY_VERSION", "VALKEY_VERSION_NUM"];
+const VALKEY_AS_REDIS: &str = "7.2.4";
 
 #[derive(Clone)]
 pub struct Recorder {
     script_prefix: Vec<u8>,
-    library_prefix: Vec<u8>,
+    library_prefix: String,
     /// The runner of `texts`, without a `#!` line.
     runner: Vec<u8>,
     texts: Texts,
@@ -52,8 +57,9 @@ impl Recorder {
             let record = record.replace("@OWNERS_FUNCTION@", &owners::function());
             let lines = record.lines().chain(tail.lines()).map(str::trim);
             let text = lines.filter(|line| !line.starts_with("--")).collect::<Vec<_>>().join(" ");
-            let text = text
-                .replace("@OWN_DATABASE@", &settings.own_database().to_string())
+            text.replace("@OWN_DATABASE@", &settings.own_database().to_string())
+                .replace("@FIRST_DATABASE@", &settings.databases.first.to_string())
+                .replace("@DATABASES@", &settings.databases.count.to_string())
                 .replace("@LIST@", &settings.own_key("recording"))
                 .replace("@OWNERS@", owners::OWNERS)
                 .replace("@FORBIDS@", FORBIDS)
@@ -61,10 +67,10 @@ impl Recorder {
                 .replace("@DATACENTER@", DATACENTER)
                 .replace("@STOPPED@", STOPPED)
                 .replace("@FORMS@", &forms::all())
-                .replace("@OPTIONS@", &forms::syntaxes());
-            [text.as_bytes(), END].concat()
+                .replace("@OPTIONS@", &forms::syntaxes())
         };
-        let script = |tail: &str| prefix(&[include_str!("recorder/script.lua"), tail].concat());
+        let script =
+            |tail: &str| [prefix(&[include_str!("recorder/script.lua"), tail].concat()).as_bytes(), END].concat();
         let runner = script(include_str!("recorder/runner.lua"));
         Recorder {
             script_prefix: script(SCRIPT_BEGIN),
@@ -76,8 +82,26 @@ impl Recorder {
     }
 
     /// A library that has a prefix already gets the current one instead.
+    ///
+    /// Lua allows 200 local variables, so the recorder has a function of its own, and shadows only the names that the text has.
     pub fn wrap_library(&self, text: &[u8]) -> Vec<u8> {
-        wrap(&unwrap(text), &self.library_prefix, b"")
+        let text = unwrap(text);
+        let words: HashSet<&[u8]> = text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_').collect();
+        let is_named = |name: &&str| words.contains(name.as_bytes());
+        let names: Vec<&str> = ["redis"].into_iter().chain(SHADOWED.into_iter().filter(is_named)).collect();
+        let value =
+            |name: &&str| if *name == "_G" { "dyno_globals".to_owned() } else { format!("dyno_globals.{name}") };
+        let copy = |name: &str| format!("dyno_redis.{name} = redis.{name} ");
+        let of_valkey: String = VALKEY_CONSTANTS.into_iter().filter(is_named).map(copy).collect();
+        let prefix = format!(
+            "local {} = (function() local dyno_forms = {{{}}} {} if redis.REDIS_VERSION == '{VALKEY_AS_REDIS}' then {of_valkey}end \
+             return {} end)();",
+            names.join(", "),
+            forms::named_in(&text),
+            self.library_prefix,
+            names.iter().map(value).collect::<Vec<_>>().join(", "),
+        );
+        surround(&text, &[BEGIN, prefix.as_bytes(), END].concat(), b"")
     }
 }
 

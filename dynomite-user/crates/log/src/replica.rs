@@ -18,6 +18,7 @@
 //! | `batches`, `flight`, `session`, `pace`, `limits` | plans a batch, and handles its replies; chooses its time and its size |
 //! | `apply`, `restores`, `insertions`, `lives`, `steps` | the commands for entries and images of other replicas, and their replies |
 //! | `job`, `execute`, `scripts`, `libraries`, `markers` | the other parts of a batch: calls, and the marker |
+//! | `watching` | tells watching and blocked clients about the writes of a batch |
 //! | `held`, `open_keys`, `void` | replies that wait for a majority, and decisions that never get one |
 //! | `streams`, `delivery`, `truncation` | receives entries, and drops them |
 //! | `reduction`, `backlog`, `bridge` | keeps what an absent replica lacks; gives it the entries, or takes it past them |
@@ -79,6 +80,7 @@ mod steps;
 mod streams;
 mod truncation;
 mod void;
+mod watching;
 mod witnesses;
 
 use std::collections::VecDeque;
@@ -133,6 +135,8 @@ pub struct Replica {
     applied: Vector,
     speculation: void::Speculation,
     held: VecDeque<held::Held>,
+    /// The next batch has no entries, because they would keep a transaction waiting: see `watching`.
+    holds_entries: bool,
     window: Window,
 
     session: session::Session,

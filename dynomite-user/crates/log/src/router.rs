@@ -9,6 +9,7 @@ mod choice;
 mod deadlines;
 mod division;
 mod outcomes;
+mod precedence;
 mod remote;
 mod resting;
 mod task;
@@ -18,13 +19,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use dynomite_base::Moment;
+use dynomite_protocol::ScriptUse;
 use dynomite_protocol::resp::repair::Sha;
-use dynomite_protocol::{PopFrom, Replay, ScriptUse};
 
 use crate::batch::each_request;
 use crate::call::{Call, Caller, Failure, Outcome, Replies};
 use crate::context::Context;
-use crate::effect::name_in;
 use crate::fault::Fault;
 use crate::message::Route;
 use crate::outbox::Load;
@@ -40,7 +40,7 @@ pub use waits::ends_a_wait;
 /// Calls that wait are routed again so often.
 pub const RETRY_PERIOD: Duration = Duration::from_millis(10);
 const NOTHING: &[u8] = b"*-1\r\n";
-const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
+pub const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 
 #[derive(Clone, Default)]
 pub struct Router {
@@ -68,6 +68,8 @@ pub struct Router {
     pub has_failed_disk: bool,
     /// The reads of clients with a cache that wait for the end of a batch.
     behind_batch: Vec<u64>,
+    /// The pops that wait for blocked clients.
+    yielding: Vec<u64>,
     retries_at: Moment,
     has_waiting: bool,
 }
@@ -151,8 +153,11 @@ impl Router {
         if let (Sender::Worker(_), Some(wait)) = (sender, call.wait) {
             self.clients.insert((wait.client, self.last_task));
         }
+        let is_routed_here = !matches!(route, Some(Route::Final { .. }));
+        let contested = if is_routed_here { self.find_contested(&call, replica, cx) } else { Vec::new() };
         let task = Task {
             call: call.into(),
+            contested,
             sender,
             route,
             reader,
@@ -176,6 +181,7 @@ impl Router {
 
     fn dispatch(&mut self, number: u64, replica: Option<&Replica>, cx: &mut Context) {
         self.activate(number);
+        let yields = self.must_yield(number, cx);
         let Some(task) = self.tasks.get_mut(&number) else { return };
         if task.call.shard != cx.tokens.id() {
             return self.send_back(number, cx);
@@ -199,17 +205,15 @@ impl Router {
                 }
                 after.join(replica.applied());
             }
+            if yields {
+                self.yielding.push(number);
+                self.has_waiting = true;
+                return task.state = State::Waiting(Failure::Lagging);
+            }
+            task.contested.clear();
             if let Some(blocking) = &mut task.blocking {
-                if blocking.keys.is_empty() {
-                    each_request(&task.call.frames, |request| {
-                        blocking.keys =
-                            request.keys().map(|key| name_in(&task.call.frames, task.call.database(), key)).collect();
-                        let replay = request.command.replay();
-                        let kind = (replay != Some(Replay::ReadGroup))
-                            .then_some(replay == Some(Replay::Pop(PopFrom::SortedSet)));
-                        cx.waiters.add(number, kind, &blocking.keys);
-                    });
-                }
+                blocking.register(number, &task.call, cx);
+                blocking.attempt_follows = self.last_task;
                 after.join(replica.applied());
                 (blocking.is_woken, task.since) = (false, cx.now);
                 task.deadline = cx.now + Duration::from_millis(task.call.timeout.into());
@@ -243,7 +247,7 @@ impl Router {
                     }
                     _ => None,
                 };
-                let (call, since, deadline) = (task.call.clone(), task.since, task.deadline);
+                let (call, since, deadline) = (task.attempt(), task.since, task.deadline);
                 self.jobs.push_back(Job {
                     task: number,
                     call,
@@ -341,6 +345,7 @@ impl Router {
                 }
             }
         }
+        self.release_yielding(replica.as_deref(), cx);
         self.release_applied(replica.filter(|_| cx.members.is_replica(cx.id)), cx);
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dynomite_protocol::resp::encode;
+use dynomite_protocol::resp::notifications::OWN_KEYS;
 use dynomite_protocol::{Database, Databases};
 use dynomite_ring::{Partitioner, Token, TokenSet};
 
@@ -98,7 +99,7 @@ impl Settings {
     }
 
     pub fn own_key(&self, name: &str) -> String {
-        format!("dyn_o_mite:log:{}:{name}", self.databases.first)
+        format!("{OWN_KEYS}{}:{name}", self.databases.first)
     }
 }
 

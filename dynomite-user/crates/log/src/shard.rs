@@ -13,6 +13,7 @@ use dynomite_base::Moment;
 use dynomite_ring::TokenSet;
 
 use crate::call::{Call, Caller};
+use crate::census::{self, Confirmations};
 use crate::context::Context;
 use crate::fault::Fault;
 use crate::health::Monitor;
@@ -40,6 +41,9 @@ pub struct Shard {
     monitor: Monitor,
     owners: Vec<NodeId>,
     used_until: Moment,
+    /// The same for WAIT, which counts the replicas of all datacenters.
+    counts_until: Moment,
+    confirmations: Confirmations,
     reports: u64,
     reports_at: Moment,
     /// The fitness and `is_gone` of the last report. A change is reported at once.
@@ -49,9 +53,21 @@ pub struct Shard {
 impl Shard {
     pub fn new(cx: Context) -> Shard {
         let (router, replica, wakes_at, owners, used_until, reports, reports_at, reported) = Default::default();
-        let monitor = Monitor::default();
-        let mut shard =
-            Shard { cx, router, replica, wakes_at, monitor, owners, used_until, reports, reports_at, reported };
+        let (monitor, counts_until, confirmations) = Default::default();
+        let mut shard = Shard {
+            cx,
+            router,
+            replica,
+            wakes_at,
+            monitor,
+            owners,
+            used_until,
+            counts_until,
+            confirmations,
+            reports,
+            reports_at,
+            reported,
+        };
         shard.set_ring(shard.cx.ring.clone());
         shard
     }
@@ -126,8 +142,22 @@ impl Shard {
         self.router.submit(caller, call, self.replica.as_ref(), &mut self.cx);
     }
 
+    /// Asks the replicas to say when they have logged these entries.
+    pub fn ask_for_logged(&mut self, entries: &Vector) {
+        if self.replica.is_none() && self.counts_until <= self.cx.now {
+            (self.reports_at, self.wakes_at) = (self.cx.now, self.cx.now);
+        }
+        self.counts_until = self.cx.now + USED_FOR;
+        census::ask(entries, &mut self.cx);
+    }
+
+    /// Returns how many replicas are known to have logged these entries.
+    pub fn count_logged(&self, entries: &Vector) -> usize {
+        self.confirmations.count(entries, self.replica.as_ref().map(|replica| replica.store().logged()), &self.cx)
+    }
+
     fn is_used(&self) -> bool {
-        self.cx.now < self.used_until || !self.router.is_empty()
+        self.cx.now < self.used_until.max(self.counts_until) || !self.router.is_empty()
     }
 
     /// Returns true if the writer may forget this shard.
@@ -145,8 +175,8 @@ impl Shard {
     /// Returns the nodes whose reports this one needs.
     pub fn asked(&self) -> Vec<NodeId> {
         let (cx, is_used) = (&self.cx, self.is_used());
-        let is_replica = cx.members.is_replica(cx.id) || self.replica.is_some();
-        let members = cx.others().filter(|member| is_replica || is_used && member.datacenter == cx.members.datacenter);
+        let needs_all = cx.members.is_replica(cx.id) || self.replica.is_some() || cx.now < self.counts_until;
+        let members = cx.others().filter(|member| needs_all || is_used && member.datacenter == cx.members.datacenter);
         let mut asked: Vec<NodeId> = members.map(|member| member.id).collect();
         if self.replica.as_ref().is_some_and(|replica| replica.seeks_source(cx) || replica.awaits_witnesses(cx)) {
             asked.extend(cx.ring.rack().iter().filter(|id| **id != cx.id && !cx.members.is_replica(**id)));
@@ -186,6 +216,8 @@ impl Shard {
         match envelope.message {
             Message::Report(report) if cx.peers.has_newer_report(from, &report) => {}
             Message::Report(report) => self.on_report(from, *report, was_reachable),
+            Message::WantLogged(entries) => self.confirmations.on_question(from, entries, cx.now),
+            Message::Logged(entries) => self.confirmations.on_answer(from, entries, cx.now),
             Message::Goodbye => {
                 cx.view.peers.set_unable(from);
                 self.router.on_message(from, Message::Goodbye, self.replica.as_ref(), cx);
@@ -270,6 +302,7 @@ impl Shard {
             replica.save(cx);
             is_urgent = replica.take_urgent_report();
         }
+        self.confirmations.answer(self.replica.as_ref().map(|replica| replica.store().logged()), cx);
         // The batch may have returned jobs, and entries may count as applied without one.
         self.router.advance(self.replica.as_mut(), cx);
         if is_due || is_urgent || (self.fitness(), self.is_gone()) != self.reported {

@@ -4,11 +4,53 @@
 use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
+use dynomite_protocol::{Command, PopFrom, Replay, Request};
 
-/// Waiters of one kind compete for the same elements, so only the first of them tries again. `None`: each one does.
-pub type WaiterKind = Option<bool>;
+/// The elements for which a command waits. Waiters for a list or a sorted set compete, so only the first of them tries again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Awaited {
+    Entries,
+    List,
+    SortedSet,
+}
 
-/// The waiters of one key: those that each try again, and then those of each kind.
+impl Awaited {
+    /// Returns `None` for a command that has no blocking form.
+    #[inline]
+    pub fn of(command: &Command) -> Option<Awaited> {
+        match command.replay()? {
+            Replay::ReadGroup => Some(Awaited::Entries),
+            Replay::Pop(PopFrom::SortedSet) => Some(Awaited::SortedSet),
+            Replay::Pop(PopFrom::Head | PopFrom::Tail | PopFrom::NamedEnd) | Replay::MoveElement { .. } => {
+                Some(Awaited::List)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the reply of TYPE for a key that has such elements.
+    pub(crate) fn type_reply(self) -> &'static [u8] {
+        match self {
+            Awaited::Entries => b"+stream\r\n",
+            Awaited::List => b"+list\r\n",
+            Awaited::SortedSet => b"+zset\r\n",
+        }
+    }
+}
+
+/// Returns true for a command that takes the elements for which blocked clients compete.
+#[inline]
+pub fn is_pop(command: &Command) -> bool {
+    Awaited::of(command).is_some_and(|awaited| awaited != Awaited::Entries)
+}
+
+/// Returns the keys from which such a command takes elements. The destination of a move is not among them.
+pub fn sources<'a>(request: &Request<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let is_move = matches!(request.command.replay(), Some(Replay::MoveElement { .. }));
+    request.keys().take(if is_move { 1 } else { usize::MAX })
+}
+
+/// The waiters of one key, by `Awaited`.
 type Queues = [Queue; 3];
 
 #[derive(Clone, Default)]
@@ -47,9 +89,15 @@ impl Waiters {
         self.by_key.is_empty()
     }
 
-    pub fn add(&mut self, task: u64, kind: WaiterKind, keys: &[Bytes]) {
-        let queue = kind.map_or(0, |kind| 1 + usize::from(kind));
-        keys.iter().for_each(|key| _ = self.by_key.entry(key.clone()).or_default()[queue].tasks.insert(task));
+    pub fn add(&mut self, task: u64, awaited: Awaited, keys: &[Bytes]) {
+        for key in keys {
+            self.by_key.entry(key.clone()).or_default()[awaited as usize].tasks.insert(task);
+        }
+    }
+
+    /// Returns the task that gets the next element of a key.
+    pub fn first(&self, key: &[u8], awaited: Awaited) -> Option<u64> {
+        self.by_key.get(key)?[awaited as usize].tasks.first().copied()
     }
 
     pub fn remove(&mut self, task: u64, keys: &[Bytes]) {

@@ -20,6 +20,14 @@ const MARGIN: Duration = Duration::from_millis(10);
 struct Watched {
     written: u64,
     watched: u64,
+    /// The key has not existed since `written`, so a deletion does not change it.
+    is_absent: bool,
+}
+
+impl Watched {
+    fn has_valid_guard(&self) -> bool {
+        self.written < self.watched
+    }
 }
 
 #[derive(Clone)]
@@ -35,14 +43,21 @@ impl Watches {
         Watches { id, ticks: 0, keys: HashMap::new() }
     }
 
-    pub fn watch(&mut self, key: &[u8], expires: Option<Moment>) -> Guard {
+    pub fn watch(&mut self, key: &[u8], is_absent: bool, expires: Option<Moment>) -> Guard {
         self.ticks += 1;
         let (key, ticks) = (Bytes::copy_from_slice(key), self.ticks);
         if self.keys.len() >= KEYS_MAX {
             self.keys.retain(|_, one| ticks - one.watched < KEYS_MAX as u64 / 2);
         }
-        self.keys.entry(key.clone()).or_insert(Watched { written: ticks - 1, watched: 0 }).watched = ticks;
+        let one = self.keys.entry(key.clone()).or_insert(Watched { written: ticks - 1, watched: 0, is_absent });
+        (one.is_absent, one.watched) = (is_absent && (one.is_absent || !one.has_valid_guard()), ticks);
         Guard { key, table: self.id, since: ticks, expires: expires.map(|at| (at - MARGIN).0) }
+    }
+
+    /// Returns true if a change of the key would fail a transaction.
+    #[inline]
+    pub fn guards(&self, key: &[u8]) -> bool {
+        !self.keys.is_empty() && self.keys.get(key).is_some_and(Watched::has_valid_guard)
     }
 
     #[inline]
@@ -50,12 +65,18 @@ impl Watches {
         if !self.keys.is_empty()
             && let Some(one) = self.keys.get_mut(key)
         {
-            one.written = self.ticks;
+            (one.written, one.is_absent) = (self.ticks, false);
         }
     }
 
-    pub fn touch_database(&mut self, database: Database) {
-        self.keys.retain(|key, _| Database::of_name(key).0 != database);
+    pub fn on_deletion(&mut self, key: &[u8]) {
+        if self.keys.get(key).is_some_and(|one| !one.is_absent) {
+            self.touch(key);
+        }
+    }
+
+    pub fn on_flush(&mut self, database: Database) {
+        self.keys.retain(|key, one| one.is_absent || Database::of_name(key).0 != database);
     }
 
     pub fn touch_all(&mut self) {
@@ -79,15 +100,15 @@ mod tests {
     #[test]
     fn a_guard_fails_after_a_write_a_deadline_or_a_loss_of_the_table() {
         let (mut watches, now) = (Watches::new(1), Moment(0));
-        let first = watches.watch(b"k", None);
+        let first = watches.watch(b"k", false, None);
         watches.touch(b"other");
         assert!(watches.holds(&first, now) && !Watches::new(2).holds(&first, now));
         watches.touch(b"k");
-        let second = watches.watch(b"k", Some(now + Duration::from_secs(1)));
+        let second = watches.watch(b"k", false, Some(now + Duration::from_secs(1)));
         assert!(!watches.holds(&first, now) && watches.holds(&second, now));
         assert!(!watches.holds(&second, now + Duration::from_secs(1)));
         watches.touch_all();
-        let third = watches.watch(b"k", None);
+        let third = watches.watch(b"k", false, None);
         assert!(!watches.holds(&second, now) && watches.holds(&third, now));
     }
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `partition` | creates, divides and forgets shards |
 //! | `calls`, `scatter` | passes each call to its shards, and joins their answers |
+//! | `censuses` | counts the replicas that have a client's writes |
 //! | `links`, `datastore` | passes messages and replies to their shards |
 //! | `versions` | announces the version of the log's forms, and follows that of the cluster |
 //! | `lifecycle`, `ending` | stops, moves, and gives up the log |
@@ -18,6 +19,7 @@
 //! 4. The holder deletes its keys when the owners have its entries and complete datastores (`replica/retirement.rs`).
 
 mod calls;
+mod censuses;
 mod datastore;
 mod ending;
 mod lifecycle;
@@ -38,6 +40,7 @@ use crate::context::Context;
 use crate::fault::NodeFacts;
 use crate::members::Ring;
 use crate::message::Envelope;
+use crate::observation::Observation;
 use crate::position::NodeId;
 use crate::record::{FilePiece, Segment};
 use crate::replica::Replica;
@@ -64,6 +67,7 @@ pub struct Output {
     pub answers: Vec<(Caller, Outcome)>,
     /// Keys, without their databases, that clients must not cache although the datastore reports no change of them.
     pub invalidated: Vec<Bytes>,
+    pub observations: Vec<Observation>,
 }
 
 /// Each shard has files of its own.
@@ -84,6 +88,7 @@ pub struct Writer {
     shards: BTreeMap<u64, Shard>,
     partition: partition::Partition,
     calls: calls::Calls,
+    censuses: Vec<censuses::OpenCensus>,
     links: links::Links,
     versions: Negotiation,
     datastore: datastore::Datastore,
@@ -95,9 +100,20 @@ pub struct Writer {
 impl Writer {
     /// `seed` must differ for every process.
     pub fn new(settings: Settings, id: NodeId, seed: u64) -> Writer {
-        let (shards, partition, calls, links, datastore, ends, out) = Default::default();
+        let (shards, partition, calls, censuses, links, datastore, ends, out) = Default::default();
         let versions = Negotiation::new(settings.version_max);
-        Writer { cx: Context::new(settings, id, seed), shards, partition, calls, links, versions, datastore, ends, out }
+        Writer {
+            cx: Context::new(settings, id, seed),
+            shards,
+            partition,
+            calls,
+            censuses,
+            links,
+            versions,
+            datastore,
+            ends,
+            out,
+        }
     }
 
     pub fn id(&self) -> NodeId {
@@ -237,6 +253,7 @@ impl Writer {
             self.collect(id);
             self.forget_if_done(id);
         }
+        self.advance_censuses();
         self.ask_for_positions();
         self.tell_ending();
         self.tell_acceptance();
@@ -259,6 +276,7 @@ impl Writer {
         self.send_to_datastore(Some(id), out.to_datastore);
         self.out.messages.append(&mut out.messages);
         self.out.invalidated.append(&mut out.invalidated);
+        self.out.observations.append(&mut out.observations);
         out.answers.into_iter().for_each(|(caller, outcome)| self.on_answer(caller, Some(outcome)));
         out.moved.into_iter().for_each(|(caller, is_repeated)| self.on_moved(caller, is_repeated));
     }
@@ -274,7 +292,8 @@ impl Writer {
 
     /// Returns when `advance` must be called without an event.
     pub fn wakes_at(&self) -> Moment {
-        self.shards.values().map(|shard| shard.wakes_at).min().unwrap_or(Moment(u64::MAX))
+        let censuses = self.censuses.iter().map(censuses::OpenCensus::wakes_at);
+        self.shards.values().map(|shard| shard.wakes_at).chain(censuses).min().unwrap_or(Moment(u64::MAX))
     }
 
     /// Returns true if clients may read this node's datastore.

@@ -50,9 +50,13 @@ impl NodeOfLog {
         id_of(self.topology.own())
     }
 
+    pub fn member(&self, id: NodeId) -> Option<Node> {
+        lock(&self.view.nodes).get(&id).cloned()
+    }
+
     /// Returns a member, and the first bytes of a link to its writer. `None`: it cannot be called yet.
     pub fn callee(&self, id: NodeId) -> Option<(Node, Vec<u8>)> {
-        let node = lock(&self.view.nodes).get(&id)?.clone();
+        let node = self.member(id)?;
         let mut greeting = self.cluster.verifier().further_hello(&address_of(&node));
         // Only a node that a worker has verified is called. A process that was replaced calls its successor.
         if greeting.is_empty() && id != self.id() {

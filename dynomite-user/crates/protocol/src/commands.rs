@@ -49,7 +49,7 @@ pub struct Command {
 /// Names that need a second word. `command` is also a command by itself.
 pub(crate) const CONTAINERS: &[&str] = &[
     "acl", "client", "cluster", "command", "config", "function", "latency", "memory", "module", "object", "pubsub",
-    "script", "slowlog", "xgroup", "xinfo",
+    "script", "sentinel", "slowlog", "xgroup", "xinfo",
 ];
 
 /// The most common case: one key after the name.

@@ -18,7 +18,7 @@ mod syntax;
 pub use codec::{Decoder, ReplyScanner};
 pub use commands::{
     Across, Command, CommandFamily, Flags, Handler, Keys, Kind, Needs, PeerCall, PopFrom, Replay, Routing, ScriptUse,
-    Stateful, Ttl, Verb,
+    Stateful, Topic, Ttl, Verb,
 };
 pub use database::{Database, Databases};
 pub use keys::Key;

@@ -27,7 +27,7 @@ pub use continuum::Continuum;
 pub use describe::describe;
 pub use hash::{HashKind, HashTag};
 pub use node_state::NodeState;
-pub use partitioner::Partitioner;
+pub use partitioner::{Partitioner, common_prefix};
 pub use places::{Place, RackIndex};
 pub use read_levels::ReadLevels;
 pub use release::Release;

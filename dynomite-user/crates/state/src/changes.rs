@@ -38,6 +38,12 @@ pub enum Change {
     /// The first client needs reports about changed keys.
     CacheListeners,
     Cache(CacheNews),
+    /// A client has sent MONITOR, or the last such client has left.
+    Monitors,
+    /// A line for those clients.
+    Monitored(Arc<[u8]>),
+    /// The node is about to stop, and still serves.
+    Stopping,
     /// Close these clients.
     Clients(Arc<[u64]>),
     /// Accept no new clients, finish requests in progress, stop.

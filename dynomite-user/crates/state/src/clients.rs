@@ -3,16 +3,18 @@
 pub(crate) mod activity;
 pub(crate) mod info;
 mod pause;
+pub(crate) mod waited_keys;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use dynomite_base::{Moment, lock};
 
 use crate::{Change, Changes};
 use info::ClientInfo;
 use pause::ClientPause;
+use waited_keys::WaitedKeys;
 
 #[derive(Default)]
 pub struct Clients {
@@ -24,6 +26,9 @@ pub struct Clients {
     roster: Mutex<BTreeMap<u64, ClientInfo>>,
     delegated: Mutex<BTreeMap<u64, i64>>,
     client_pause: ClientPause,
+    /// The number of clients that have sent MONITOR.
+    monitors: AtomicUsize,
+    pub waited_keys: Arc<WaitedKeys>,
 }
 
 impl Clients {
@@ -85,6 +90,27 @@ impl Clients {
         if self.client_pause.expire(now) {
             self.changes.notify(&Change::WritePause);
         }
+    }
+
+    #[inline]
+    pub fn has_monitors(&self) -> bool {
+        self.monitors.load(Ordering::Relaxed) > 0
+    }
+
+    /// When this returns, every request of a client reaches a worker.
+    pub fn add_monitor(&self) {
+        self.monitors.fetch_add(1, Ordering::Relaxed);
+        self.changes.notify(&Change::Monitors);
+    }
+
+    pub fn remove_monitor(&self) {
+        if self.monitors.fetch_sub(1, Ordering::Relaxed) == 1 {
+            self.changes.notify(&Change::Monitors);
+        }
+    }
+
+    pub fn show_to_monitors(&self, line: Vec<u8>) {
+        self.changes.notify(&Change::Monitored(line.into()));
     }
 
     /// Returns the number of connected clients.

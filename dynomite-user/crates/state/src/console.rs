@@ -10,6 +10,8 @@ use super::settings::Setting;
 pub trait Console: Send + Sync {
     /// Returns the lines of the sections `Clients` and `Dynomite` of INFO, as `name:value`.
     fn info(&self) -> Info;
+    /// Returns true if the node should get new clients.
+    fn is_ready(&self) -> bool;
     /// Returns the newest slow requests, the newest first.
     fn slow_requests(&self, most: usize) -> Vec<SlowLogEntry>;
     fn clear_slow_requests(&self);
@@ -22,6 +24,8 @@ pub trait Console: Send + Sync {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Info {
     pub clients: Vec<(&'static str, String)>,
+    /// These replace the datastore's lines of the same names.
+    pub own: Vec<(&'static str, String)>,
     pub node: Vec<(&'static str, String)>,
 }
 
@@ -37,6 +41,10 @@ impl ConsoleSlot {
 
     pub fn info(&self) -> Info {
         self.0.get().map(|console| console.info()).unwrap_or_default()
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.0.get().is_none_or(|console| console.is_ready())
     }
 
     pub fn slow_requests(&self, most: usize) -> Vec<SlowLogEntry> {

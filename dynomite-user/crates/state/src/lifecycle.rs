@@ -54,6 +54,7 @@ impl Lifecycle {
     /// The node was asked to stop. It serves until `drain`, and is no longer ready for new clients.
     pub fn announce_stop(&self) {
         self.stopping.store(true, Ordering::Relaxed);
+        self.changes.notify(&Change::Stopping);
     }
 
     pub fn is_stopping(&self) -> bool {

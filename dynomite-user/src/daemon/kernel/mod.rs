@@ -168,7 +168,7 @@ impl Kernel {
         let weak = Arc::downgrade(&kernel);
         // Runs in the thread that makes a change, before the change is acknowledged.
         kernel.control.changes.listen(move |change| {
-            if let Some(kernel) = weak.upgrade() {
+            if let Some(kernel) = weak.upgrade().filter(|_| !matches!(change, dynomite_state::Change::Monitored(_))) {
                 if *change == dynomite_state::Change::Users {
                     kernel.path().iter().for_each(|path| path.withdraw_permits());
                 }
@@ -411,6 +411,7 @@ impl Kernel {
                 proven.datastore
             )),
             _ if self.control.clients.client_pause().is_on() => Err("clients are paused".into()),
+            _ if self.control.clients.has_monitors() => Err("a client has sent MONITOR".into()),
             _ if state.is_held => Err("the workers change to another topology".into()),
             FlowBudget { flows: 0, why: Some(why), .. } => Err(format!("there is no room for flows: {why}")),
             _ => tables::routing(&self.config, &self.control, &state.topology),

@@ -7,6 +7,7 @@ use dynomite_base::stats::render::{Section, Sections};
 use dynomite_base::{Histogram, Stat, Stats};
 use dynomite_common::reason::{Answers, Reason, Tally};
 use dynomite_fastpath::{FastPath, probe};
+use dynomite_protocol::resp::lookups::Lookups;
 use dynomite_protocol::{Command, Kind, Protocol, kernel_commands};
 use serde_json::json;
 
@@ -32,7 +33,7 @@ impl Counting {
         for stat in [Stat::client_requests, Stat::client_read_requests, Stat::client_replies, Stat::hot_key_hits] {
             sums[stat as usize] = hot.times;
         }
-        sums[Stat::client_bytes_out as usize] = hot.bytes;
+        (sums[Stat::read_hits as usize], sums[Stat::client_bytes_out as usize]) = (hot.times, hot.bytes);
         for (number, command) in kernel_commands(self.protocol) {
             let answers = path.answers(number);
             self.stats
@@ -67,7 +68,7 @@ impl Counting {
 
 /// Returns the stats that a worker would have counted for the same answers.
 fn counted(command: &Command, protocol: Protocol, answers: Answers) -> impl Iterator<Item = (Stat, u64)> {
-    let Answers { requests, request_bytes, replies, reply_bytes } = answers;
+    let Answers { requests, request_bytes, replies, reply_bytes, nils } = answers;
     let of_kind = match command.kind {
         Kind::Read => [
             (Stat::client_read_requests, requests),
@@ -92,8 +93,9 @@ fn counted(command: &Command, protocol: Protocol, answers: Answers) -> impl Iter
         (Stat::datastore_bytes_out, request_bytes),
         (Stat::datastore_bytes_in, reply_bytes),
     ];
-    let of_redis = (protocol == Protocol::Resp).then(|| (command.tally.stat(), requests));
-    of_any.into_iter().chain(of_kind).chain(of_redis)
+    let Lookups { hits, misses } = Lookups::of_kernel(command, replies, nils);
+    let of_redis = [(command.tally.stat(), requests), (Stat::read_hits, hits), (Stat::read_misses, misses)];
+    of_any.into_iter().chain(of_kind).chain(of_redis.into_iter().filter(move |_| protocol == Protocol::Resp))
 }
 
 /// Rounds to two decimal places.

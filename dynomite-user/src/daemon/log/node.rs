@@ -5,15 +5,17 @@ use std::sync::Arc;
 
 use dynomite_base::{Address, ConfiguredAddress, lock};
 use dynomite_log::call::{Caller, Outcome};
-use dynomite_log::{Limits, NodeFacts, NodeId, Remainder, Ring, Status};
+use dynomite_log::{Limits, NodeFacts, NodeId, Observation, Remainder, Ring, Status};
 use dynomite_mode::NodeOfLog;
 use dynomite_protocol::Key;
 use dynomite_proxy::connection::peers::member;
 use dynomite_proxy::connection::perform::IoSettings;
 use dynomite_ring::{ConsistencyLevel, Topology};
+use dynomite_state::PeerStatus;
 use dynomite_state::caching::CacheNews;
 use dynomite_tls::{Connector, ToMember, reason};
 
+use super::metrics::WriterMetrics;
 use super::own_keys;
 use crate::daemon::cluster::Cluster;
 use crate::event_loop::ControlMessage;
@@ -25,12 +27,18 @@ pub struct ConnectedNode {
     node: NodeOfLog,
     io: IoSettings,
     has_dialled: bool,
+    metrics: WriterMetrics,
 }
 
 impl ConnectedNode {
     pub fn new(cluster: Arc<Cluster>, node: NodeOfLog, io: IoSettings) -> ConnectedNode {
-        ConnectedNode { cluster, node, io, has_dialled: false }
+        let metrics = WriterMetrics::new(cluster.registry.log(), cluster.config.datacenter.clone());
+        ConnectedNode { cluster, node, io, has_dialled: false, metrics }
     }
+}
+
+fn peer_of(cluster: &Cluster, node: &NodeOfLog, id: NodeId) -> Option<Arc<PeerStatus>> {
+    node.member(id).and_then(|member| cluster.peer_registry.find(&member.host, member.port))
 }
 
 pub fn answer(cluster: &Cluster, mut answers: Vec<(Caller, Outcome)>) {
@@ -53,7 +61,9 @@ fn with_tls(stream: Stream, tls: Option<&dyn Connector>) -> io::Result<Stream> {
 
 impl Surroundings for ConnectedNode {
     fn changed_ring(&mut self, next: Option<Arc<Topology>>) -> Option<(NodeId, Ring)> {
-        self.node.changed_ring(next)
+        let changed = self.node.changed_ring(next)?;
+        self.metrics.follow_ring(&|id| peer_of(&self.cluster, &self.node, id));
+        Some(changed)
     }
 
     fn limits(&self) -> Limits {
@@ -122,6 +132,10 @@ impl Surroundings for ConnectedNode {
 
     fn invalidate(&self, keys: Arc<[Key]>) {
         self.cluster.control.caching.tell(CacheNews::Changed(None, Some(keys)));
+    }
+
+    fn observe(&mut self, observation: Observation) {
+        self.metrics.count(observation, &|id| peer_of(&self.cluster, &self.node, id));
     }
 
     fn set_readable(&mut self, is_readable: bool) {

@@ -180,22 +180,27 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// One set for each worker, one for the control thread (`control`), and one for what the kernel counts (`kernel`).
+    /// One set for each worker, and one each for the log's writer, for what the kernel counts, and for the control thread.
     pub fn new(workers: usize) -> Registry {
         let histogram_epoch = Arc::<AtomicU32>::default();
         let thresholds = Arc::<Thresholds>::default();
         let new = |_| Arc::new(Stats::new(histogram_epoch.clone(), thresholds.clone()));
-        Registry { sets: (0..workers + 2).map(new).collect(), histogram_epoch, thresholds }
+        Registry { sets: (0..workers + 3).map(new).collect(), histogram_epoch, thresholds }
     }
 
     /// Returns the set of worker `index`. Panics when there is no such worker: that is a bug in this program.
     pub fn worker(&self, index: usize) -> Arc<Stats> {
-        assert!(index + 2 < self.sets.len(), "stats for worker {index}, made for {}", self.sets.len() - 2);
+        assert!(index + 3 < self.sets.len(), "stats for worker {index}, made for {}", self.sets.len() - 3);
         self.sets[index].clone()
     }
 
     pub fn control(&self) -> Arc<Stats> {
         self.sets[self.sets.len() - 1].clone()
+    }
+
+    /// Written by the thread that runs the log's writer.
+    pub fn log(&self) -> Arc<Stats> {
+        self.sets[self.sets.len() - 3].clone()
     }
 
     /// Written by the thread that reads the kernel's counters.

@@ -121,8 +121,9 @@ impl PeerStats {
         self.add(stat, amount.wrapping_neg());
     }
 
-    pub fn bump_missed(&self, why: MissedWrite) {
-        add(&self.missed[why as usize], 1);
+    pub fn add_missed(&self, why: MissedWrite, writes: u64) {
+        self.add(PeerStat::missed_writes, writes);
+        add(&self.missed[why as usize], writes);
     }
 
     pub fn record_latency(&self, micros: u64, times: u32) {

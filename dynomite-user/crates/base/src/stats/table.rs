@@ -223,6 +223,8 @@ stats! {
         writes_parked, Gauge, "writes held back until the node's state allows them";
         reads_failed_over, Counter, "reads sent to another rack or datacenter because the first choice failed or was slow";
         reads_failed_over_dc, Counter, "reads that failed over to another datacenter";
+        read_hits, Counter, "keys for which reads of Redis clients have returned a value";
+        read_misses, Counter, "keys for which reads of Redis clients have returned nil or an empty collection";
         hot_key_hits, Counter, "reads answered from this node's memory (hot_keys), without the datastore";
         hot_key_fills, Counter, "values of hot keys that the datastore was asked for";
         hot_key_invalidations, Counter, "reports of the datastore that hot keys were changed";

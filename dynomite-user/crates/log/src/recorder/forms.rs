@@ -1,7 +1,7 @@
 //! Tells `record.lua` what it must observe for each command.
 //!
-//! A form has three characters. The first says which keys are probed before the command, or is `r` for a read, `x` for a
-//! command that is refused, and `d` for one that may be logged as a derived effect.
+//! A form has three characters. The first says which keys are probed before the command, or is `r` for a read, `s` for
+//! SELECT, `x` for a command that is refused, and `d` for one that may be logged as a derived effect.
 //! The second says what is examined after it. The third is the position of its first option.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +35,8 @@ static TABLE: LazyLock<BTreeMap<&[u8], String>> = LazyLock::new(|| {
         names.split_whitespace().for_each(|name| _ = forms.entry(name).or_insert(letters));
     }
     // These write past the database that is replicated.
-    forms.extend(["select", "move", "swapdb", "migrate", "flushall"].map(|name| (name, *b"x-")));
+    forms.extend(["move", "swapdb", "migrate", "flushall"].map(|name| (name, *b"x-")));
+    forms.insert("select", *b"s-");
     let with_options = |(name, [before, after]): (&'static str, [u8; 2])| {
         let syntax = options::TABLE.iter().find(|syntax| syntax.name == name);
         let first = syntax.map_or("-".to_owned(), |syntax| syntax.from.to_string());

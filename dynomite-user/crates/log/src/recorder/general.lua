@@ -156,6 +156,31 @@ local function dyno_refuse(call, what)
   local refusal = {err = 'ERR Dynomite: a script cannot use ' .. what .. ' with replication: log'}
   return call == redis.pcall and refusal or error(refusal)
 end
+-- A script has the numbers of clients. The datastore refuses any other argument.
+local function dyno_select(call, name, ...)
+  local number = select('#', ...) == 1 and tonumber(string.match(tostring((...)), '^%d+$') or '')
+  if not number then return call(name, ...) end
+  local reply = call(name, number < @DATABASES@ and number + @FIRST_DATABASE@ or -1)
+  if reply.err then return reply end
+  if dyno_count > 0 then dyno_pack() end
+  dyno_database = number
+  return reply
+end
+-- Does the work of `loadstring` and `load`. The new function gets the same globals as its script.
+local function dyno_compile_text(globals, source, name)
+  if type(source) == 'function' then
+    local parts = {}
+    for part in source do
+      if part == '' then break end
+      parts[#parts + 1] = part
+    end
+    source, name = table.concat(parts), name or '=(load)'
+  end
+  local is_valid, problem = loadstring(source, name)
+  if not is_valid then return nil, problem end
+  local enclosed = 'local redis, server, _G, loadstring, load = ... return function(...) ' .. source .. '\nend'
+  return assert(loadstring(enclosed, name or source))(globals.redis, globals.redis, globals, globals.load, globals.load)
+end
 local function dyno_call(call, name, ...)
   local form = dyno_forms[name]
   if not form then
@@ -168,6 +193,7 @@ local function dyno_call(call, name, ...)
   end
   local before, after, options = string.match(form, '(.)(.)(.)')
   if before == 'r' then return call(name, ...) end
+  if before == 's' then return dyno_select(call, name, ...) end
   if before == 'x' then return dyno_refuse(call, name) end
   if after == '2' and string.lower(name) == 'copy' then
     for _, word in ipairs({select(3, ...)}) do
@@ -204,4 +230,4 @@ local function dyno_check(...)
   end
   if dyno_stop then error(dyno_stop) end
 end
-dyno_built = {locate = dyno_locate, call = dyno_call, check = dyno_check}
+dyno_built = {locate = dyno_locate, call = dyno_call, check = dyno_check, compile = dyno_compile_text}

@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 use dynomite_protocol::Keys;
 use dynomite_protocol::resp::commands::COMMANDS;
 use dynomite_protocol::resp::facts;
-use dynomite_ring::{HashKind, TokenSet};
+use dynomite_ring::{HashKind, TokenSet, common_prefix};
 
 use crate::effect::Value;
 use crate::view::View;
@@ -26,8 +26,6 @@ const SUSPECTS_MAX: usize = 256;
 /// The first byte of a script's last element in the list of records, if that has such keys. MessagePack never uses it.
 const SUSPECTS_MARK: u8 = 0xc1;
 const PREFIXES_MAX: usize = 8;
-const PREFIX_BYTES_MAX: usize = 64;
-const SEPARATORS: &[u8] = b":.-_/|";
 
 /// The uses of keys of other shards since the start of the process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -115,15 +113,6 @@ impl ForeignKeys {
             self.prefixes.insert(prefix);
         }
     }
-}
-
-/// Returns the common beginning of two keys up to its last separator, or else the key with which the other one begins.
-fn common_prefix(one: &[u8], other: &[u8]) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"'*,".contains(&byte);
-    let length = one.iter().zip(other).take(PREFIX_BYTES_MAX).take_while(|(a, b)| a == b && is_plain(**a)).count();
-    let whole = if length == one.len().min(other.len()) { length } else { 0 };
-    let end = one[..length].iter().rposition(|byte| SEPARATORS.contains(byte)).map_or(whole, |at| at + 1);
-    String::from_utf8_lossy(&one[..end]).into_owned()
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 -- `records.rs` describes a record. `dyno_forms` holds the forms of the commands that the script's text names.
 -- The list exists only during a batch of the writer, so a script that is called past the node records nothing.
 local dyno_records, dyno_count, dyno_elements, dyno_built, dyno_forbidden, dyno_datacenter, dyno_dumps, dyno_suspects, dyno_stop
+-- The database that the script has selected.
+local dyno_database
 -- Moves the records into the elements for the list.
 local function dyno_pack()
   local type, records, elements = type, dyno_records, dyno_elements
@@ -17,6 +19,7 @@ local function dyno_pack()
       end
     end
   end
+  if dyno_database then table.insert(records, 1, dyno_database) end
   elements[first] = cmsgpack.pack(records)
   dyno_records, dyno_count = {}, 0
 end
@@ -40,7 +43,7 @@ end
 local dyno_check_owners
 -- Runs a script, and pushes its records at once, also after an error. The SELECT of a script ends with it.
 local function dyno_run(keys, arguments, script)
-  dyno_records, dyno_count, dyno_elements, dyno_stop = {}, 0, {}, nil
+  dyno_records, dyno_count, dyno_elements, dyno_stop, dyno_database = {}, 0, {}, nil, nil
   dyno_forbidden = arguments[#arguments] == '@FORBIDS@' and table.remove(arguments) and table.remove(arguments)
   dyno_datacenter = arguments[#arguments] == '@DATACENTER@' and table.remove(arguments) and table.remove(arguments)
   dyno_dumps = arguments[#arguments] == '@DUMPS@' and table.remove(arguments)
@@ -98,3 +101,7 @@ local function dyno_recording(throws)
   end
 end
 local dyno_redis = {call = dyno_recording(true), pcall = dyno_recording(false)}
+-- A script gets these instead of every name by which it could reach the datastore past the recorder.
+local dyno_globals
+local function dyno_load(source, name) return dyno_general().compile(dyno_globals, source, name) end
+dyno_globals = {redis = dyno_redis, server = dyno_redis, loadstring = dyno_load, load = dyno_load}

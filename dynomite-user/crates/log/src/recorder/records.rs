@@ -9,7 +9,12 @@
 //! | 1 | the deadline of the first key before the command, an array of those of several words, or false |
 //! | 2 | false, or an array: the deadline and the dump after the command, `Execution::numbers` and `removed` |
 //! | from 3 | the words of the command |
+//!
+//! After a SELECT of the script, each array begins with the number of that database instead of a record.
 
+use std::ops::Range;
+
+use dynomite_protocol::Database;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::head::canonical;
@@ -19,14 +24,28 @@ use rmpv::decode::read_value_ref;
 use crate::batch::each_request;
 use crate::effect::forms::{Execution, Form};
 use crate::effect::misses::Evicting;
-use crate::effect::{Value, is_rounded};
+use crate::effect::{Value, is_rounded, move_into, unchanged};
 
-/// Appends the effects of recorded writes. Returns the keys whose effects are unknown or inexact.
-pub fn write_effects(records: &[Value<'_>], evicting: Option<Evicting>, out: &mut Vec<u8>) -> Vec<Vec<u8>> {
-    let (mut unknown, mut frame, mut reply) = (Vec::new(), Vec::new(), Vec::new());
+/// The recorded writes whose effects do not say everything.
+#[derive(Default)]
+pub struct Written {
+    /// The names of the keys whose effects are unknown or inexact.
+    pub unknown: Vec<Vec<u8>>,
+    /// The positions of the effects that have changed nothing.
+    pub unchanged: Vec<Range<usize>>,
+}
+
+/// Appends the effects of recorded writes. Their scripts have begun in the database `first`.
+pub fn write_effects(records: &[Value<'_>], first: Database, evicting: Option<Evicting>, out: &mut Vec<u8>) -> Written {
+    let (mut written, mut frame, mut reply) = (Written::default(), Vec::new(), Vec::new());
     let mut elements = records.iter().filter_map(Value::text);
     while let Some(Ok(packed)) = elements.next().map(|mut element| read_value_ref(&mut element)) {
+        let mut database = first;
         for record in list(&packed) {
+            if let Some(selected) = integer(record).and_then(Database::new) {
+                database = selected;
+                continue;
+            }
             let [answer, probes, later, words @ ..] = list(record) else { break };
             frame.clear();
             encode::array_head(words.len(), &mut frame);
@@ -48,21 +67,24 @@ pub fn write_effects(records: &[Value<'_>], evicting: Option<Evicting>, out: &mu
                 let removed = list(later(4)).iter().map(|end| list(end).iter().filter_map(text).collect()).collect();
                 is_in_table = true;
                 let execution = Execution { request, form, reply: &reply, probes, deadline, dump, numbers, removed };
+                let (start, is_unchanged) = (out.len(), unchanged::is_certain(&execution));
                 // Only an image has the last digits of a deadline that is hundreds of millennia away.
                 if !execution.write_effects(evicting, out) || deadline.is_some_and(is_rounded) {
-                    unknown.extend(request.keys().map(<[u8]>::to_vec));
+                    written.unknown.extend(request.keys().map(|key| database.name(key).into_owned()));
                 }
+                move_into(database, out, start);
+                written.unchanged.extend(is_unchanged.then_some(start..out.len()));
             });
             if !is_in_table {
                 // The node has not learned the command, so its keys stand behind its name, or behind their number.
                 let words: Vec<&[u8]> = Arguments::of(&frame).collect();
                 let count = words.get(1).and_then(|word| canonical(word)).and_then(|count| usize::try_from(count).ok());
                 let keys = words.iter().skip(1).take(count.map_or(1, |count| count.saturating_mul(2).max(2)));
-                unknown.extend(keys.map(|key| key.to_vec()));
+                written.unknown.extend(keys.map(|key| database.name(key).into_owned()));
             }
         }
     }
-    unknown
+    written
 }
 
 /// Appends a reply in RESP2. The map of a script that uses RESP3 becomes a list of pairs.

@@ -1,4 +1,4 @@
--- Shadows every name by which a script could reach the datastore past the recorder.
+-- Shadows the globals of a script.
 setmetatable(dyno_redis, {__index = redis})
-local redis, server, loadstring, load = dyno_redis, dyno_redis, nil, nil
-local _G = setmetatable({redis = redis, server = redis, loadstring = false, load = false}, {__index = _G})
+setmetatable(dyno_globals, {__index = _G})
+local redis, server, _G, loadstring, load = dyno_redis, dyno_redis, dyno_globals, dyno_load, dyno_load

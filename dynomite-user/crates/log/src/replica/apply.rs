@@ -13,6 +13,7 @@ use super::Replica;
 use super::flight::Flight;
 use super::restores::Copy;
 use super::steps::Step;
+use super::watching;
 use crate::context::Context;
 use crate::effect::streams::reads_next_entries;
 use crate::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED};
@@ -194,7 +195,7 @@ impl Replica {
         if self.window.flushed(flush) > entry.stamp() {
             return;
         }
-        cx.watches.touch_database(flush.database);
+        cx.watches.on_flush(flush.database);
         flight.push_insertions();
         let spared = self.derived_after(entry, reached, |database| database == flush.database, cx);
         flight.park(&spared, cx);
@@ -225,7 +226,7 @@ impl Replica {
 
     /// Adds the commands for a sequence of effects on one key.
     pub(super) fn plan_merged(&mut self, key: &Bytes, sequence: &[Merged], flight: &mut Flight, cx: &mut Context) {
-        cx.watches.touch(key);
+        watching::on_merged(key, sequence, flight, cx);
         self.dirty.on_effect(key);
         if sequence.iter().any(|merged| merged.lacks) {
             flight.steps.push(Step::Raise(key.clone(), Trouble::Lacks));
@@ -291,6 +292,8 @@ impl Replica {
         flight.within_life(key, ending, |flight| {
             if keeps_alive && effect.head.deadline.is_some() {
                 flight.batch.push(&with_far_deadline(&effect.command));
+            } else if effect.head.kind == Kind::SortedPut && flight.unsettled.contains(key) {
+                flight.batch.push(&watching::counting_changes(&effect.command));
             } else {
                 flight.batch.push(&effect.command_for_datastore());
             }

@@ -16,14 +16,15 @@ use crate::effect::{Effects, Value};
 use crate::entry::{Decision, Entry};
 use crate::marker::Executed;
 use crate::message::Message;
+use crate::observation;
 use crate::phase::{Stage, Stop};
 use crate::position::{NodeId, Origin};
 use crate::record::Record;
 use crate::rules::invariant;
 use crate::view::View;
 
-/// After this time without a reply the replica is unable, and a leader hands over. A call that is repeated after that may take
-/// until its deadline.
+/// After this time without a reply the replica is unable, and a leader hands over. A script may take until its
+/// deadline, and so may a call that is repeated after such a change.
 const SILENCE: Duration = Duration::from_secs(1);
 /// An idle datastore is asked for its marker so often.
 const IDLE_PERIOD: Duration = Duration::from_millis(500);
@@ -65,7 +66,8 @@ impl Replica {
         }
         let entries_made = cx.counts.entries_made;
         let is_free = self.plan_listed_flush(&mut flight, cx);
-        if is_free && self.phase.follows_log() {
+        let is_held = std::mem::take(&mut self.holds_entries) && !jobs.is_empty();
+        if is_free && self.phase.follows_log() && !is_held {
             self.plan_entries(&mut flight, cx);
             self.plan_copies(&mut flight, cx);
         }
@@ -186,6 +188,7 @@ impl Replica {
                     self.session.end_refusal();
                 }
                 self.speculation.on_answer();
+                cx.out.observations.extend(flight.observation(cx.view.now));
                 self.limits.on_executed(&flight.batch);
                 self.complete(*flight, &replies, Value::of(found).text(), cx);
             }
@@ -312,6 +315,8 @@ impl Replica {
         cx: &mut Context,
     ) {
         cx.counts.entries_made += 1;
+        let writes = if effects.is_empty() { 0 } else { flight.requests[1] };
+        cx.out.observations.extend(observation::missed(writes, &cx.view));
         self.check_own_sources(flight, &effects, cx);
         if self.wants_keys() {
             Effects::of(&effects).for_each(|effect| self.dirty.on_replacement(&effect, &mut cx.out.records));

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::resp::{encode, transaction, trimming};
-use dynomite_protocol::{Command, Database, Flags, Protocol, Request, Routing, Stateful};
+use dynomite_protocol::{Command, Database, Flags, Kind as Access, Protocol, Request, Routing, Stateful};
 
 use super::Replica;
 use super::eviction::Search;
@@ -17,11 +17,12 @@ use super::flush::{flushed_by, logged_first};
 use super::job::{Job, Running};
 use super::observe::{Observed, plan_command};
 use super::scripts::{Scripts, in_own_database};
+use super::watching;
 use crate::batch::Frames;
 use crate::call::{Call, Failure, Replies};
 use crate::context::{Context, Event};
 use crate::effect::forms::{Form, write_flush};
-use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer, move_into, name_in};
+use crate::effect::{ABSENT, FUNCTIONS, Value, integer, move_into, name_in};
 use crate::message::Trouble;
 use crate::position::Vector;
 use crate::recorder::{self, Target};
@@ -98,6 +99,8 @@ impl Replica {
             }
             let flushed = logged_first(&job.call, cx).filter(|_| flight.write_error.is_none());
             let has_room = !is_full && !is_congested && (job.term.is_none() || flight.batch.bytes() < decides_until);
+            let awaits_entries = watching::awaits_entries(flight, &job.call);
+            self.holds_entries |= awaits_entries;
             let is_ready = (flight.jobs.is_empty() || job.term == flight.term)
                 && flight.batch.count() - first < COMMANDS_MAX
                 && (flight.batch.bytes() < BYTES_MAX || flight.jobs.is_empty())
@@ -108,7 +111,8 @@ impl Replica {
                 && (flight.applied.includes(&job.after) || !Rule::After.holds())
                 && (job.term.is_none() || may_decide && !self.waits_for_keys(&job, cx))
                 && (!job.call.has_scripts || flight.scripts.is_none_or(|database| database == job.call.database()))
-                && !may_break_guards(flight, &job.call)
+                && !awaits_entries
+                && !watching::awaits_calls(flight, &job.call)
                 && match flushed {
                     Some(_) => flight.jobs.is_empty(),
                     None => {
@@ -123,7 +127,7 @@ impl Replica {
             if let Some(databases) = flushed {
                 return self.log_flush(&job, &databases, flight, cx);
             }
-            if job.call.is_repeated {
+            if job.call.is_repeated || job.call.has_scripts {
                 flight.overdue_at = flight.overdue_at.max(job.deadline);
             }
             flight.term = job.term;
@@ -179,8 +183,8 @@ impl Replica {
         let (mut bytes, mut written) = (flight.batch.bytes(), flight.written.len());
         transaction::each_or_name(&call.frames, |request| {
             // A datastore with MISCONF also refuses the PING of a barrier.
-            has_write |= request
-                .is_ok_and(|one| one.command.kind == dynomite_protocol::Kind::Write || one.command.name == "ping");
+            has_write |= request.is_ok_and(|one| one.command.kind == Access::Write || one.command.name == "ping");
+            flight.requests[usize::from(request.is_ok_and(|one| one.command.kind == Access::Write))] += 1;
             let planned = match request.map(|request| (request, request.command.routing)) {
                 // The client's node has learned the command, and this one has not. The datastore refuses the changed name.
                 Err(name) => {
@@ -266,8 +270,7 @@ impl Replica {
         if form != Form::Nothing {
             request.keys().for_each(|key| encode::bulk(&call.database().name(key), &mut flight.written));
         }
-        let is_resp3 = call.is_resp3 && command.has_own_types();
-        let observed = plan_command(request, form, is_resp3, &mut flight.batch, cx);
+        let observed = plan_command(request, form, call, &mut flight.batch, cx);
         Planned::Command { command, args: request.args, key, observed, frame, rewritten }
     }
 
@@ -288,21 +291,18 @@ impl Replica {
             let (mut out, mut guards, mut aborted) = (Vec::with_capacity(8 * running.requests.len()), Vec::new(), None);
             let (database, frames) = (running.job.call.database(), &running.job.call.frames[..]);
             for planned in &running.requests {
-                let start = effects.len();
+                let (start, mut unchanged) = (effects.len(), Vec::new());
                 match planned {
                     Planned::Command { frame, rewritten, command, args, key, observed } => {
                         let frame = rewritten.as_deref().unwrap_or(&frames[frame.clone()]);
                         let (key, protocol) = (key.clone().map(|key| &frames[key]), Protocol::Resp);
                         let request =
                             Request { frame, verbatim: true, command, args: *args, key, quiet: false, protocol };
-                        out.extend_from_slice(self.complete_command(
-                            (&request, database),
-                            *observed,
-                            replies,
-                            effects,
-                            cx,
-                        ));
+                        let (reply, is_unchanged) =
+                            self.complete_command((&request, database), *observed, replies, effects, cx);
+                        out.extend_from_slice(reply);
                         move_into(database, effects, start);
+                        unchanged.extend(is_unchanged.then_some(start..effects.len()));
                     }
                     Planned::Passed => out.extend_from_slice(replies.take_one()),
                     Planned::Load(digest) => {
@@ -328,11 +328,12 @@ impl Replica {
                         let own = records.get(recorded..end).unwrap_or_default();
                         recorded += own.len();
                         cx.counts.foreign_keys.record(own, &cx.view);
-                        for key in recorder::write_effects(own, self.eviction.evicting(cx), effects) {
-                            cx.watches.touch(&database.name(&key));
-                            self.mark_dirty(&database.name(&key), Trouble::Differs, cx);
+                        let written = recorder::write_effects(own, database, self.eviction.evicting(cx), effects);
+                        for name in &written.unknown {
+                            cx.watches.touch(name);
+                            self.mark_dirty(name, Trouble::Differs, cx);
                         }
-                        move_into(database, effects, start);
+                        unchanged = written.unchanged;
                     }
                     Planned::Flush(commands, databases) => {
                         let errors: Vec<_> = replies.take(*commands).filter(|reply| reply.starts_with(b"-")).collect();
@@ -345,11 +346,10 @@ impl Replica {
                     }
                     Planned::Watch(keys) => {
                         for key in keys {
-                            let millis = integer(replies.take_one()).and_then(|millis| u64::try_from(millis).ok());
-                            guards.push(
-                                cx.watches
-                                    .watch(key, millis.map(|millis| flight.sent_at + Duration::from_millis(millis))),
-                            );
+                            let found = integer(replies.take_one());
+                            let millis = found.and_then(|millis| u64::try_from(millis).ok());
+                            let expires = millis.map(|millis| flight.sent_at + Duration::from_millis(millis));
+                            guards.push(cx.watches.watch(key, found == Some(ABSENT), expires));
                         }
                         out.extend_from_slice(b"+OK\r\n");
                     }
@@ -373,7 +373,7 @@ impl Replica {
                     }
                 }
                 if effects.len() > start && !(cx.watches.is_empty() && cx.waiters.is_empty()) {
-                    touch(&Bytes::copy_from_slice(&effects[start..]), cx);
+                    watching::on_executed(effects, start, &unchanged, cx);
                 }
             }
             // A script that has written may return any error itself.
@@ -389,31 +389,9 @@ impl Replica {
     }
 }
 
-fn touch(effects: &Bytes, cx: &mut Context) {
-    for effect in Effects::of(effects) {
-        match effect.head.kind {
-            Kind::Message => {}
-            Kind::Flush => {
-                cx.watches.touch_database(effect.database);
-                cx.waiters.touch_all();
-            }
-            _ => {
-                cx.watches.touch(&effect.key);
-                cx.waiters.touch(&effect.key);
-            }
-        }
-    }
-}
-
 /// Returns the keys that a batch has declared. `None` stands for all keys.
 pub fn written_keys(written: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
     Frames(written).map(|key| Value::of(key).text())
-}
-
-/// Returns true if an earlier call of the batch may write a watched key. That is known only when the batch has ended.
-fn may_break_guards(flight: &Flight, call: &Call) -> bool {
-    let is_watched = |key: Option<&[u8]>| call.guards.iter().any(|guard| key.is_none_or(|key| guard.key == key));
-    !call.guards.is_empty() && (flight.scripts.is_some() || written_keys(&flight.written).any(is_watched))
 }
 
 fn plan_flush(request: &Request<'_>, selected: Database, flight: &mut Flight, view: &View) -> Planned {

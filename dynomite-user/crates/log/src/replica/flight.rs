@@ -1,6 +1,6 @@
 //! A batch with everything that its replies need.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use dynomite_base::Moment;
@@ -19,6 +19,7 @@ use crate::context::{Context, Event};
 use crate::effect::elements::Element;
 use crate::entry::Term;
 use crate::marker::Marker;
+use crate::observation::Observation;
 use crate::position::{Origin, Vector};
 
 /// A batch that is being planned or executed.
@@ -46,6 +47,10 @@ pub struct Flight {
     /// The keys that this entry may write, in RESP.
     pub written: Vec<u8>,
     pub has_writes: bool,
+    /// The numbers of the clients' requests that read, and that write.
+    pub requests: [u32; 2],
+    /// The watched keys of which only the replies show whether the entries have changed them.
+    pub unsettled: BTreeSet<Bytes>,
     /// `Some`: the batch only reads, and each write of a client gets this reply.
     pub write_error: Option<Bytes>,
     /// The database of the batch's scripts, if it has any.
@@ -99,6 +104,13 @@ impl Flight {
             job.is_awaited = false;
             cx.events.push(Event::Done(job.task(), Err(Failure::DatastoreLost), Vector::default()));
         }
+    }
+
+    /// `None`: the batch has only the log's own commands.
+    pub fn observation(&self, now: Moment) -> Option<Observation> {
+        let effects = self.steps.iter().filter(|step| matches!(step, Step::Effect { .. })).count() as u32;
+        let (reads, writes) = (self.requests[0], self.requests[1] + effects);
+        (reads + writes > 0).then(|| Observation::Batch { reads, writes, took: now.since(self.sent_at) })
     }
 
     pub fn is_overdue(&self, now: Moment) -> bool {

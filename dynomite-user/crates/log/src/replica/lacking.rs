@@ -70,10 +70,10 @@ impl Replica {
                 && self.lacking_keys(view).any(|(_, one)| is_recent(one.since()))
     }
 
-    /// Returns the keys of a database at which the recorder stops a script, as bulk strings.
-    pub(super) fn forbidden_keys(&self, database: Database, view: &View) -> Vec<u8> {
-        let (names, mut keys) = (self.lacking_keys(view).map(|(name, _)| Database::of_name(name)), Vec::new());
-        names.filter(|(own, _)| *own == database).for_each(|(_, key)| encode::bulk(key, &mut keys));
+    /// Returns the keys at which the recorder stops a script, as bulk strings. The script may select any database.
+    pub(super) fn forbidden_keys(&self, view: &View) -> Vec<u8> {
+        let mut keys = Vec::new();
+        self.lacking_keys(view).for_each(|(name, _)| encode::bulk(Database::of_name(name).1, &mut keys));
         keys
     }
 }

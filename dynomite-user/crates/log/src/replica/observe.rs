@@ -6,12 +6,12 @@ use smallvec::SmallVec;
 
 use super::Replica;
 use crate::batch::{Batch, Frames};
+use crate::call::Call;
 use crate::context::Context;
 use crate::effect::forms::{After, Execution, Form, is_repeated_change, write_value};
-use crate::effect::{ABSENT, Head, Kind, UNPROBED, Value, consumers, derived, fields, integer, misses};
+use crate::effect::{ABSENT, Head, Kind, UNPROBED, Value, consumers, derived, fields, integer, misses, unchanged};
 use crate::message::Trouble;
 use crate::version::Version;
-use crate::view::View;
 
 /// Adds the two commands that read the deadline and the value of a key.
 pub fn push_dump(key: &[u8], batch: &mut Batch) {
@@ -26,17 +26,27 @@ pub struct Observed {
     is_resp3: bool,
     has_fields: bool,
     has_sources: bool,
+    has_scores: bool,
 }
 
 #[inline]
-pub fn plan_command(request: &Request<'_>, form: Form, is_resp3: bool, batch: &mut Batch, view: &View) -> Observed {
+pub fn plan_command(request: &Request<'_>, form: Form, call: &Call, batch: &mut Batch, cx: &Context) -> Observed {
+    let (is_resp3, view) = (call.is_resp3 && request.command.has_own_types(), &cx.view);
     if form.is_unobserved(request) && !is_resp3 {
         batch.push(request.frame);
-        return Observed { form, is_resp3, has_fields: false, has_sources: false };
+        return Observed { form, is_resp3, has_fields: false, has_sources: false, has_scores: false };
     }
     let (key, fields) = (request.key.unwrap_or_default(), fields::observed(form, request));
     let count_consumers =
         |batch: &mut Batch| request.keys().for_each(|key| batch.push_words(&[b"XINFO", b"GROUPS", key]));
+    let is_watched = !cx.watches.is_empty() && cx.watches.guards(&call.database().name(key));
+    let members = if is_watched { unchanged::scored_members(request) } else { Vec::new() };
+    let read_scores = |batch: &mut Batch| {
+        if !members.is_empty() {
+            batch.push_words(&[&[b"ZMSCORE", key], &members[..]].concat());
+        }
+    };
+    read_scores(batch);
     if form.probes() {
         request.keys().for_each(|key| batch.push_words(&[b"PEXPIRETIME", key]));
     }
@@ -80,7 +90,9 @@ pub fn plan_command(request: &Request<'_>, form: Form, is_resp3: bool, batch: &m
             batch.push_result(key, &sources);
         }
     }
-    Observed { form, is_resp3, has_fields: !fields.is_empty(), has_sources: !sources.is_empty() }
+    read_scores(batch);
+    let (has_fields, has_sources, has_scores) = (!fields.is_empty(), !sources.is_empty(), !members.is_empty());
+    Observed { form, is_resp3, has_fields, has_sources, has_scores }
 }
 
 fn take_reply<'a>(replies: &mut Frames<'a>, is_resp3: bool) -> &'a [u8] {
@@ -88,24 +100,28 @@ fn take_reply<'a>(replies: &mut Frames<'a>, is_resp3: bool) -> &'a [u8] {
 }
 
 impl Replica {
-    /// Takes the replies to the commands of `plan_command`, appends the effects, and returns the client's reply.
+    /// Takes the replies to the commands of `plan_command`, and appends the effects. Returns the client's reply, and true if
+    /// the effects have changed nothing.
     pub(super) fn complete_command<'a>(
         &mut self,
         (request, database): (&Request<'_>, Database),
-        Observed { form, is_resp3, has_fields, has_sources }: Observed,
+        Observed { form, is_resp3, has_fields, has_sources, has_scores }: Observed,
         replies: &mut Frames<'a>,
         effects: &mut Vec<u8>,
         cx: &mut Context,
-    ) -> &'a [u8] {
+    ) -> (&'a [u8], bool) {
         if form.is_unobserved(request) && !is_resp3 {
             let reply = replies.take_one();
             if form == Form::Set && !reply.starts_with(b"-") {
                 Head::of(Kind::Overwrite).write(request.frame, effects);
             }
-            return reply;
+            return (reply, false);
         }
+        let scores = has_scores.then(|| replies.take_one());
         if form == Form::Changes {
-            return self.complete_changes((request, database), is_resp3, replies, effects, cx);
+            let reply = self.complete_changes((request, database), is_resp3, replies, effects, cx);
+            scores.iter().for_each(|_| _ = replies.next());
+            return (reply, false);
         }
         let mut probes = SmallVec::new();
         for key in form.probes().then(|| request.keys()).into_iter().flatten() {
@@ -132,12 +148,13 @@ impl Replica {
         // Another shard of this node may have made the change, and the replicas of this one need it all the same.
         let is_done = form == Form::Functions && !cx.is_alone && is_repeated_change(reply);
         let logged = if is_done { b"+OK\r\n" } else { reply };
-        if !(Execution { request, form, reply: logged, probes, deadline, dump, numbers, removed })
-            .write_effects(self.eviction.evicting(cx), effects)
-        {
+        let execution = Execution { request, form, reply: logged, probes, deadline, dump, numbers, removed };
+        let is_unchanged = scores.is_some_and(|before| before == replies.take_one())
+            || !cx.watches.is_empty() && unchanged::is_certain(&execution);
+        if !execution.write_effects(self.eviction.evicting(cx), effects) {
             request.keys().for_each(|key| self.mark_dirty(&database.name(key), Trouble::Differs, cx));
         }
-        reply
+        (reply, is_unchanged)
     }
 
     /// A key that is unchanged gets no effect, so a condition that fails overwrites no concurrent write.

@@ -30,7 +30,7 @@ use super::losses::Found;
 use crate::batch::Frames;
 use crate::context::Context;
 use crate::dirty::DirtyKeys;
-use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer, move_into};
+use crate::effect::{Effects, FUNCTIONS, Kind, Value, integer};
 use crate::election::Election;
 use crate::entry::Entry;
 use crate::history;
@@ -87,6 +87,7 @@ impl Replica {
             loss: recovered.loss,
             losses: Found::behind_damage(recovered.unread),
             applied,
+            holds_entries: false,
             speculation: Default::default(),
             held: Default::default(),
             window: Default::default(),
@@ -348,12 +349,11 @@ impl Replica {
 fn last_batch(written: &[u8], recorded: &[Value<'_>]) -> Option<BTreeSet<Bytes>> {
     let Some((scripts, written)) = written.split_first() else { return Some(BTreeSet::new()) };
     let (scripts, mut effects) = (scripts.checked_sub(b'1').and_then(Database::new), Vec::new());
-    let unknown = recorder::write_effects(if scripts.is_some() { recorded } else { &[] }, None, &mut effects);
-    let database = scripts.unwrap_or_default();
-    move_into(database, &mut effects, 0);
+    let recorded = if scripts.is_some() { recorded } else { &[] };
+    let unknown = recorder::write_effects(recorded, scripts.unwrap_or_default(), None, &mut effects).unknown;
     let effects = effects.into();
     let of_scripts = Effects::of(&effects).filter(|effect| effect.head.kind != Kind::Message);
     let declared = written_keys(written).map(|key| key.map(Bytes::copy_from_slice));
-    let unknown = unknown.iter().map(|key| Some(Bytes::copy_from_slice(&database.name(key))));
+    let unknown = unknown.into_iter().map(|name| Some(name.into()));
     declared.chain(unknown).chain(of_scripts.map(|effect| effect.has_key().then_some(effect.key))).collect()
 }

@@ -108,8 +108,9 @@ impl Replica {
 
     /// Returns true if calls that follow a write of their client would get on faster at another replica.
     pub(super) fn lags(&self, view: &View) -> bool {
-        // A flush in steps takes as long at each replica.
-        let oldest = self.store.next(&self.applied).filter(|_| self.listing.is_none());
+        // A flush in steps takes as long at each replica, and so would a script.
+        let runs_script = self.session.flight().is_some_and(|flight| flight.scripts.is_some());
+        let oldest = self.store.next(&self.applied).filter(|_| self.listing.is_none() && !runs_script);
         let oldest = oldest.filter(|entry| self.store.age_of(entry, view.now) >= LAG_MAX);
         let mut near = view.members.group().filter_map(|id| view.peers.report(id, view.now));
         oldest.is_some_and(|entry| {

@@ -7,6 +7,7 @@ use super::Replica;
 use super::apply::FAR;
 use super::flight::Flight;
 use super::readings::dump_of;
+use super::watching;
 use crate::batch::Frames;
 use crate::context::Context;
 use crate::effect::elements::Element;
@@ -108,6 +109,9 @@ impl Replica {
                 !matches!(step, Step::Raise(..) | Step::RaiseElement(..) | Step::Begun(..) | Step::Flushed(_));
             let reply = if has_reply { replies.take_one() } else { &[] };
             let is_error = reply.starts_with(b"-");
+            if let Step::Effect { key, .. } = step {
+                watching::on_applied(key, reply, flight, cx);
+            }
             match step {
                 Step::Ignored => {}
                 Step::Probe { key, there, setting, extension } => {

@@ -3,22 +3,34 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::task::is_nothing;
 use super::{Router, Sender, State, Task, replies, waits};
-use crate::call::{Failure, Outcome, Replies};
+use crate::call::{Failure, LastWrite, Outcome, Replies};
 use crate::context::{Context, Event};
 use crate::health;
 use crate::message::{Message, Route, WaitStep};
+use crate::observation::{CallEnd, Observation};
 use crate::position::Vector;
 use crate::replica::Replica;
 
 /// A reply waits so long for this node's datastore to apply the call's entry.
 const APPLY_TIME: Duration = Duration::from_secs(1);
 
+/// Counts the end of an attempt at another node.
+#[inline]
+fn observe(task: &Task, end: CallEnd, cx: &mut Context) {
+    if let State::Sent { to, at, is_home, .. } = task.state {
+        let took = (!is_home || task.blocking.is_none()).then(|| cx.now.since(at));
+        cx.out.observations.push(Observation::Call { to, requests: task.call.requests.max(1), took, end });
+    }
+}
+
 impl Router {
     pub(super) fn close(&mut self, number: u64, cx: &mut Context) -> Option<Task> {
         let task = self.tasks.remove(&number)?;
         if let State::Sent { id, .. } = task.state {
             self.sent.remove(&id);
+            observe(&task, if task.deadline <= cx.now { CallEnd::Timeout } else { CallEnd::Error }, cx);
         }
         if let Some(blocking) = &task.blocking {
             cx.waiters.remove(number, &blocking.keys);
@@ -39,10 +51,13 @@ impl Router {
             self.acknowledged.add(task.call.level, &applied);
         }
         // The client learns the cause that its operator can remove.
-        let outcome = outcome.map_err(|failure| health::explain(failure, cx));
+        let mut outcome = outcome.map_err(|failure| health::explain(failure, cx));
         match task.sender {
             Sender::Worker(caller) => {
                 cx.counts.calls_failed += u64::from(outcome.is_err());
+                if let (Ok(replies), true) = (&mut outcome, task.call.has_writes && !applied.is_empty()) {
+                    replies.last_writes = vec![LastWrite { tokens: cx.tokens.clone(), entries: applied }];
+                }
                 cx.out.answers.push((caller, outcome));
             }
             Sender::Node(node, id) => {
@@ -56,6 +71,7 @@ impl Router {
     pub(super) fn repeat(&mut self, number: u64, cx: &mut Context) {
         self.activate(number);
         let Some(task) = self.tasks.get_mut(&number) else { return };
+        observe(task, CallEnd::Error, cx);
         if let State::Sent { id, .. } = std::mem::replace(&mut task.state, State::Waiting(Failure::NoLeader)) {
             self.sent.remove(&id);
         }
@@ -76,13 +92,14 @@ impl Router {
     pub(super) fn on_outcome(
         &mut self,
         number: u64,
-        outcome: Outcome,
+        mut outcome: Outcome,
         applied: Vector,
         replica: Option<&Replica>,
         cx: &mut Context,
     ) {
         self.activate(number);
         let Some(task) = self.tasks.get_mut(&number) else { return };
+        observe(task, if outcome.is_ok() { CallEnd::Reply } else { CallEnd::Error }, cx);
         let before = std::mem::replace(&mut task.state, State::Parked);
         if let State::Sent { id, .. } = before {
             self.sent.remove(&id);
@@ -96,18 +113,18 @@ impl Router {
             self.acknowledged.on_answer(to, &applied, cx);
         }
         if let Some(blocking) = &mut task.blocking {
-            let is_empty = |replies: &Replies| {
-                matches!(&replies.frames[..], b"*-1\r\n" | b"$-1\r\n")
-                    || blocking.has_waited && replies.frames.starts_with(b"-WRONGTYPE")
-            };
-            let goes_on = match &outcome {
-                Ok(replies) => is_empty(replies) && (!is_from_home || blocking.end.is_some() || blocking.is_recalled),
+            let goes_on = match &mut outcome {
+                Ok(replies) if is_from_home => {
+                    is_nothing(&replies.frames) && (blocking.end.is_some() || blocking.is_recalled)
+                }
+                Ok(replies) => blocking.has_found_nothing(replies),
                 // An attempt that may have taken an element ends with an error.
                 Err(failure) => failure.is_transient(),
             };
             blocking.has_waited |= outcome.is_ok();
             if goes_on {
                 cx.waiters.on_empty(&blocking.keys);
+                blocking.was_empty_for = if outcome.is_ok() { blocking.attempt_follows } else { 0 };
             }
             match blocking.end(cx.now) {
                 _ if !goes_on => {}

@@ -39,7 +39,8 @@ impl Router {
         cx: &mut Context,
     ) {
         let Some(task) = self.tasks.get_mut(&number) else { return };
-        let mut call = Call::clone(&task.call);
+        let is_home = !matches!(route, Route::Final { .. } | Route::Read { .. });
+        let mut call = if is_home { Call::clone(&task.call) } else { Call::clone(&task.attempt()) };
         if let (Some(blocking), Some(wait)) = (&task.blocking, &mut call.wait) {
             wait.millis = blocking.until.map(|until| until.since(cx.now).as_millis() as u64);
         } else {
@@ -50,8 +51,8 @@ impl Router {
             .filter(|digest| cx.recorder.find(digest).is_some() && self.scripts_sent.insert((to, *digest)));
         call.scripts = unsent.filter_map(|digest| cx.recorder.find(&digest).cloned()).collect();
         self.calls_sent += 1;
-        let (id, is_home) = (cx.process + self.calls_sent, !matches!(route, Route::Final { .. } | Route::Read { .. }));
-        task.state = State::Sent { to, process: cx.peers.process(to), id, is_home, decided };
+        let id = cx.process + self.calls_sent;
+        task.state = State::Sent { to, process: cx.peers.process(to), id, is_home, decided, at: cx.now };
         task.unlinked_at = None;
         // A call that waits at another node has no deadline, and would keep all later answers there.
         let has_receipt = call.has_writes && !(is_home && call.wait.is_some());

@@ -4,12 +4,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
+use dynomite_protocol::Database;
+use dynomite_protocol::resp::encode;
 
 use super::NOTHING;
+use crate::batch::{Frames, each_request};
 use crate::call::{Call, Caller, Failure, Replies};
+use crate::context::Context;
+use crate::effect::name_in;
 use crate::entry::Term;
 use crate::message::{Message, Route, WaitStep};
 use crate::position::{NodeId, Origin, Vector};
+use crate::waiters::{Awaited, sources};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Sender {
@@ -30,6 +36,7 @@ pub enum State {
         id: u64,
         is_home: bool,
         decided: Option<(Term, u64)>,
+        at: Moment,
     },
     /// The reply waits until this node's datastore has these entries, so that the client reads its own writes.
     Applying(Replies, Vector),
@@ -53,12 +60,26 @@ pub struct Task {
     /// In that state: since when the call waits for a new link.
     pub unlinked_at: Option<Moment>,
     pub blocking: Option<Blocking>,
+    /// Until its first attempt: the keys from which it pops, and for which clients wait.
+    pub contested: Vec<(Bytes, Awaited)>,
 }
 
 impl Task {
     /// Returns false if this node only executes the call for the node that has chosen it.
     pub fn is_acknowledged_here(&self) -> bool {
         !matches!(self.route, Some(Route::Final { .. }))
+    }
+
+    /// Returns the call that a datastore executes next.
+    #[inline]
+    pub fn attempt(&self) -> Arc<Call> {
+        let Some(blocking) = self.blocking.as_ref().filter(|blocking| blocking.asks_types) else {
+            return self.call.clone();
+        };
+        let mut frames = Vec::new();
+        blocking.keys.iter().for_each(|name| encode::command(&[b"TYPE", Database::of_name(name).1], &mut frames));
+        frames.extend_from_slice(&self.call.frames);
+        Arc::new(Call { frames: frames.into(), ..Call::clone(&self.call) })
     }
 }
 
@@ -67,7 +88,13 @@ pub struct Blocking {
     pub until: Option<Moment>,
     /// It is empty until the call waits at this node.
     pub keys: Vec<Bytes>,
+    pub awaited: Option<Awaited>,
     pub has_waited: bool,
+    /// Each attempt begins with TYPE of each key, because an earlier one has got WRONGTYPE.
+    pub asks_types: bool,
+    /// The newest task when the last attempt began, and when the last one began that has found nothing.
+    pub attempt_follows: u64,
+    pub was_empty_for: u64,
     /// The node at which it waits was told to end the wait, because the link is about to be closed.
     pub is_recalled: bool,
     /// The last step of a call that waits at the replica of another node, at both of these nodes.
@@ -79,8 +106,37 @@ pub struct Blocking {
 }
 
 impl Blocking {
+    /// Lets the entries that touch its keys wake this task.
+    pub fn register(&mut self, number: u64, call: &Call, cx: &mut Context) {
+        each_request(if self.keys.is_empty() { &call.frames } else { &[] }, |request| {
+            self.keys = sources(request).map(|key| name_in(&call.frames, call.database(), key)).collect();
+            self.awaited = Awaited::of(request.command);
+            cx.waiters.add(number, self.awaited.unwrap_or(Awaited::List), &self.keys);
+        });
+    }
+
+    /// Leaves only the command's own reply in those of an attempt. Returns true if the command goes on waiting.
+    ///
+    /// As in Redis, a client that waits for a list or a sorted set is not disturbed while its keys get values of other types.
+    /// WRONGTYPE ends its wait only if one of them has its elements, so that the error concerns the destination or another key.
+    pub fn has_found_nothing(&mut self, replies: &mut Replies) -> bool {
+        let mut frames = Frames(&replies.frames);
+        let types: Vec<&[u8]> = frames.by_ref().take(if self.asks_types { self.keys.len() } else { 0 }).collect();
+        let has_elements = self.awaited.is_some_and(|awaited| types.contains(&awaited.type_reply()));
+        replies.frames = replies.frames.slice_ref(frames.0);
+        if self.has_waited && self.awaited != Some(Awaited::Entries) && replies.frames.starts_with(b"-WRONGTYPE") {
+            self.is_woken |= !std::mem::replace(&mut self.asks_types, true);
+            return !has_elements;
+        }
+        is_nothing(&replies.frames)
+    }
+
     /// Returns the reply if the wait is over. A timeout says that the keys were empty, so it needs an attempt that has seen that.
     pub fn end(&self, now: Moment) -> Option<&'static [u8]> {
         self.end.or(self.until.filter(|until| *until <= now && self.has_waited).map(|_| NOTHING))
     }
+}
+
+pub fn is_nothing(reply: &[u8]) -> bool {
+    matches!(reply, b"*-1\r\n" | b"$-1\r\n")
 }

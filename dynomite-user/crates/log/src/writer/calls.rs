@@ -82,9 +82,12 @@ impl Divided {
 impl Writer {
     pub fn submit(&mut self, submission: Submission) {
         match submission {
+            Submission::Call(caller, Call { census: Some(census), wait: Some(wait), .. }, _) => {
+                self.begin_census(caller, *census, wait);
+            }
             Submission::Call(caller, call, tokens) => self.route(caller, call, &tokens),
             Submission::Unblock { caller, client, with_error } => {
-                let mut was_blocked = false;
+                let mut was_blocked = self.end_census(client, with_error);
                 self.each(|shard| was_blocked |= shard.router.unblock(client, with_error, &mut shard.cx));
                 let frames = Bytes::from_static(if was_blocked { b":1\r\n" } else { b":0\r\n" });
                 self.out.answers.extend(caller.map(|caller| (caller, Ok(Replies::of(frames)))));

@@ -12,6 +12,7 @@ use crate::batch::Frames;
 use crate::effect::Value;
 use crate::marker::{ONLY_FIRST_DATABASE, tokens_of_field};
 use crate::record::Recovered;
+use crate::recorder::Recorder;
 use crate::replica::Replica;
 use crate::shard::Shard;
 
@@ -128,7 +129,12 @@ impl Writer {
         if self.cx.settings.has_default_databases && texts.contains(&ONLY_FIRST_DATABASE.as_bytes()) {
             let mut settings = self.cx.settings.clone();
             Arc::make_mut(&mut settings).databases.count = 1;
-            self.set_all(|view| view.settings = settings.clone());
+            if std::mem::replace(&mut self.cx.view.settings, settings.clone()).databases != settings.databases {
+                self.cx.recorder = Recorder::new(&settings);
+                self.each(|shard| {
+                    (shard.cx.view.settings, shard.cx.recorder) = (settings.clone(), Recorder::new(&settings));
+                });
+            }
         }
         let pairs = texts.as_chunks::<2>().0.iter();
         let mut markers: Vec<(TokenSet, &[u8])> =

@@ -7,8 +7,7 @@ use crate::call::{Call, Outcome, Replies};
 use crate::effect::forms::is_repeated_change;
 use crate::effect::integer;
 
-const SEVERAL_SHARDS: &str =
-    "Dynomite: Keys of this request belong to different shards; a hash_tag keeps them together";
+const SEVERAL_SHARDS: &str = "Dynomite: Keys of this request belong to different shards; a hash_tag keeps them together, and so does hash_prefixes";
 
 /// How the reply to one request is made. The numbers are positions among the parts.
 enum Reply {
@@ -108,7 +107,9 @@ impl Gather {
                 Reply::Refused => out.append(&mut error(SEVERAL_SHARDS)),
             }
         }
-        Ok(Replies { is_unapplied: outcomes.iter().flatten().any(|replies| replies.is_unapplied), ..Replies::of(out) })
+        let is_unapplied = outcomes.iter().flatten().any(|replies| replies.is_unapplied);
+        let last_writes = outcomes.into_iter().flatten().flat_map(|replies| replies.last_writes).collect();
+        Ok(Replies { is_unapplied, last_writes, ..Replies::of(out) })
     }
 }
 

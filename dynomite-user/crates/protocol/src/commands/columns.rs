@@ -134,6 +134,9 @@ pub enum Handler {
     Console,
     /// The command belongs to Redis Cluster.
     Cluster,
+    /// The command belongs to the discovery protocol of Redis Sentinel.
+    Sentinel,
+    Monitor,
     AclLog,
     /// The session answers a client. A peer unblocks a client that it has delegated.
     Unblock,
@@ -147,6 +150,7 @@ pub enum Handler {
 pub enum PeerCall {
     Hints,
     Log,
+    Scripts,
     Transfer,
     WritePause,
 }

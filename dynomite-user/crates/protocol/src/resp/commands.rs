@@ -41,7 +41,6 @@ const NO_CLUSTER: Routing =
 const OPERATOR: Routing = Routing::Refused("Not served by Dynomite, ask the datastore itself");
 const REPLICATION: Routing = Routing::Refused("Not served by Dynomite, which replicates on its own");
 const ONE_DATABASE: Routing = Routing::Refused("Not served by Dynomite, where a command works in one database");
-const LISTENS: Routing = Routing::Refused("Not served by Dynomite, it would show other clients' requests");
 const NO_DEBUG: Routing = Routing::Refused("Not served by Dynomite, other clients need this datastore whole");
 const USERS: Routing = Routing::Refused("Not served by Dynomite, whose users are in acl_file");
 
@@ -61,6 +60,11 @@ const fn node(name: &'static str, arity: i16) -> Command {
 /// A command of Redis Cluster that this node answers.
 const fn cluster(name: &'static str, arity: i16) -> Command {
     node(name, arity).handler(Handler::Cluster)
+}
+
+/// A command of Redis Sentinel that this node answers.
+const fn sentinel(name: &'static str, arity: i16) -> Command {
+    node(name, arity).handler(Handler::Sentinel)
 }
 
 /// Answered by this node's datastore.
@@ -406,6 +410,7 @@ pub(super) const ROWS: &[Command] = &[
     node("dyno_config:conn_consistency", 2),
     node("dyno_hints", -5).handler(Handler::Peer(PeerCall::Hints)),
     node("dyno_log", 4).handler(Handler::Peer(PeerCall::Log)),
+    node("dyno_scripts", -2).handler(Handler::Peer(PeerCall::Scripts)),
     node("dyno_select", 3).handler(Handler::Select),
     node("dyno_transfer", -3).handler(Handler::Peer(PeerCall::Transfer)),
     node("dyno_write_pause", -7).handler(Handler::Peer(PeerCall::WritePause)),
@@ -472,7 +477,7 @@ pub(super) const ROWS: &[Command] = &[
     refused("bgsave", -1, OPERATOR),
     refused("debug", -2, NO_DEBUG),
     refused("failover", -1, REPLICATION),
-    refused("monitor", 1, LISTENS),
+    node("monitor", 1).handler(Handler::Monitor),
     refused("psync", -3, REPLICATION),
     refused("replconf", -1, REPLICATION),
     refused("restore-asking", -4, NO_CLUSTER),
@@ -509,6 +514,16 @@ pub(super) const ROWS: &[Command] = &[
     cluster("cluster shards", 2),
     cluster("cluster slaves", 3),
     cluster("cluster slots", 2),
+    // The discovery commands of Redis Sentinel.
+    sentinel("sentinel ckquorum", 3),
+    sentinel("sentinel get-master-addr-by-name", 3),
+    sentinel("sentinel help", 2),
+    sentinel("sentinel master", 3),
+    sentinel("sentinel masters", 2),
+    sentinel("sentinel myid", 2),
+    sentinel("sentinel replicas", 3),
+    sentinel("sentinel sentinels", 3),
+    sentinel("sentinel slaves", 3),
     // RedisJSON, if the datastore has this module.
     write("json.arrappend", -4, ONE).c(1, ANY).answered_by_leader(),
     read("json.arrindex", -4, ONE),

@@ -38,6 +38,11 @@ pub fn as_served(info: &[u8], is_cluster: bool, databases: Databases) -> Vec<u8>
         match line {
             b"cluster_enabled:0\r\n" if is_cluster => out.extend_from_slice(b"cluster_enabled:1\r\n"),
             b"redis_mode:standalone\r\n" if is_cluster => out.extend_from_slice(b"redis_mode:cluster\r\n"),
+            // Valkey has only this name. A client that finds SENTINEL takes the node for a sentinel unless it reads the other one.
+            b"server_mode:standalone\r\n" => {
+                let mode = if is_cluster { "cluster" } else { "standalone" };
+                out.extend_from_slice(format!("server_mode:{mode}\r\nredis_mode:{mode}\r\n").as_bytes());
+            }
             [b'd', b'b', b'0'..=b'9', ..] => {
                 let (number, counts) = line[2..].split_at(memchr::memchr(b':', &line[2..]).unwrap_or_default());
                 let number = canonical(number).and_then(|number| u32::try_from(number).ok());
@@ -51,20 +56,19 @@ pub fn as_served(info: &[u8], is_cluster: bool, databases: Databases) -> Vec<u8>
     out
 }
 
-const CLIENTS: &[u8] = b"# Clients\r\n";
-
-/// Replaces the section of clients, which are the node's own connections there, and appends that of the node.
-pub fn merge(info: &[u8], clients: &[InfoLine], node: Option<&[InfoLine]>) -> Vec<u8> {
+/// Replaces the lines that have the names of `own` ones. The `clients` are lines of the section Clients, which gets those that it
+/// lacks. The section of the node is appended.
+pub fn merge(info: &[u8], (clients, own): (&[InfoLine], &[InfoLine]), node: Option<&[InfoLine]>) -> Vec<u8> {
     let mut merged = Vec::with_capacity(info.len() + 1024);
-    match memchr::memmem::find(info, CLIENTS) {
-        Some(at) => {
-            let rest = &info[at..];
-            let end = memchr::memmem::find(rest, b"\r\n\r\n").map_or(rest.len(), |end| end + 2);
-            merged.extend_from_slice(&info[..at]);
-            section("Clients", clients, &mut merged);
-            merged.extend_from_slice(&rest[end..]);
+    for line in info.split_inclusive(|byte| *byte == b'\n') {
+        let is_named =
+            |(name, _): &&InfoLine| line.strip_prefix(name.as_bytes()).is_some_and(|rest| rest.starts_with(b":"));
+        match own.iter().find(is_named) {
+            Some((name, value)) => merged.extend_from_slice(format!("{name}:{value}\r\n").as_bytes()),
+            None if line == b"# Clients\r\n" => section("Clients", clients, &mut merged),
+            None if clients.iter().any(|client| is_named(&client)) => {}
+            None => merged.extend_from_slice(line),
         }
-        None => merged.extend_from_slice(info),
     }
     if let Some(node) = node {
         if !merged.is_empty() {
@@ -84,13 +88,17 @@ mod tests {
         let clients = [("connected_clients", "7".to_owned())];
         let node = [("dynomite_state", "NORMAL".to_owned())];
         let check = |info: &str, with_node: bool, wanted: &str| {
-            let merged = merge(info.replace('|', "\r\n").as_bytes(), &clients, with_node.then_some(&node[..]));
+            let merged = merge(
+                info.replace('|', "\r\n").as_bytes(),
+                (&clients, &[("hits", "0".to_owned())]),
+                with_node.then_some(&node[..]),
+            );
             assert_eq!(String::from_utf8(merged).expect("text").replace("\r\n", "|"), wanted, "{info}");
         };
         check(
-            "# Server|a:1||# Clients|connected_clients:1|blocked_clients:0||# Memory|b:2|",
+            "# Server|a:1||# Clients|connected_clients:1|maxclients:9||# Stats|hits:2|hits_b:2|",
             true,
-            "# Server|a:1||# Clients|connected_clients:7||# Memory|b:2||# Dynomite|dynomite_state:NORMAL|",
+            "# Server|a:1||# Clients|connected_clients:7|maxclients:9||# Stats|hits:0|hits_b:2||# Dynomite|dynomite_state:NORMAL|",
         );
         check("# Clients|connected_clients:1|", false, "# Clients|connected_clients:7|");
         check("# Memory|b:2|", false, "# Memory|b:2|");

@@ -386,7 +386,7 @@ fn summary(row: &Command) -> String {
 }
 
 /// First command and name of each section of the table.
-const GROUPS: [(&str, &str); 16] = [
+const GROUPS: [(&str, &str); 17] = [
     ("append", "string"),
     ("bitcount", "bitmap"),
     ("hdel", "hash"),
@@ -402,6 +402,7 @@ const GROUPS: [(&str, &str); 16] = [
     ("multi", "transactions"),
     ("auth", "connection"),
     ("command", "server"),
+    ("sentinel ckquorum", "sentinel"),
     ("json.arrappend", "module"),
 ];
 

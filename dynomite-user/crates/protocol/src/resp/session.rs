@@ -82,6 +82,8 @@ pub struct ClientFacts<'a> {
     pub age_seconds: u64,
     pub idle_seconds: u64,
     pub begun: StateSummary,
+    pub is_blocked: bool,
+    pub is_monitor: bool,
     pub sizes: Sizes,
     pub totals: Totals,
     /// The last command of the client.
@@ -450,8 +452,10 @@ impl Session {
         let (tracking, redirect) = (self.tracking(), Tracking::redirect_number(self.tracking()));
         let is_broadcast = tracking.is_some_and(|tracking| tracking.is_broadcast);
         let flags: String = [
+            (facts.is_monitor, 'O'),
             (begun.is_subscribed(), 'P'),
             (begun.queued.is_some(), 'x'),
+            (facts.is_blocked, 'b'),
             (tracking.is_some(), 't'),
             (is_broadcast, 'B'),
         ]

@@ -29,6 +29,7 @@ impl Coordinator {
             && state.begun.is_idle()
             && (database.is_first() || self.obstacle(client, database, |_| false).is_none());
         let is_observed = self.caches.is_used()
+            || self.control.clients.has_monitors()
             || !self.hot_cache.is_empty()
             || self.control.replication.reads.is_wanted()
             || self.stats.has_traces();
@@ -96,7 +97,11 @@ impl Coordinator {
                 state.phase.await_replies();
                 return Some(Admission::RetryLater);
             }
+            if logged::scripts::names_digests(request) && self.seeks_scripts(client, request, now, effects) {
+                return Some(Admission::RetryLater);
+            }
         }
+        let Some(state) = client_mut(&mut self.clients, client) else { return Some(Admission::Accepted) };
         let has_state = !state.begun.is_idle() || matches!(request.command.routing, Routing::Stateful(_));
         if !state.session.database().is_first()
             && let Some(refused) = self.refuse_in_database(client, request, effects)

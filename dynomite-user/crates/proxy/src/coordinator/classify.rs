@@ -1,10 +1,8 @@
 //! Decides which way an admitted request takes. The decision changes nothing; `Coordinator::on_request` acts on it.
 
-use std::borrow::Cow;
-
 use dynomite_protocol::resp::replay;
 use dynomite_protocol::{Fault, Keys, Kind, Request, Routing, ScriptUse, split};
-use dynomite_ring::{ConsistencyLevel, PeerId, Reach, Token, snitch, together};
+use dynomite_ring::{ConsistencyLevel, HashKind, PeerId, Reach, Token, common_prefix, snitch, together};
 use smallvec::SmallVec;
 
 use crate::coordinator::Coordinator;
@@ -34,7 +32,7 @@ pub(crate) enum Route {
     /// The keys have different owners. The list has the group of each key.
     Split(SmallVec<[u32; 16]>),
     /// The keys have different owners, and the command cannot be split. The client gets this error.
-    Unsplittable(Cow<'static, str>),
+    Unsplittable(String),
     /// A script declares no keys although racks have several nodes, so the owners of the keys that it writes are unknown.
     KeylessScript,
     /// The replicas of the keys execute the request.
@@ -104,7 +102,7 @@ impl Coordinator {
             if split::is_splittable(request.command) {
                 Route::Split(groups)
             } else {
-                Route::Unsplittable(unsplittable(request))
+                Route::Unsplittable(self.unsplittable(request))
             }
         } else if request.key.is_none() && replay::is_script(request) && !self.topology.has_single_node_racks() {
             Route::KeylessScript
@@ -131,15 +129,31 @@ impl Coordinator {
         let (groups, count) = together(&self.topology, request.keys().map(|key| self.token(key)), reach);
         (count > 1).then_some(groups)
     }
-}
 
-pub(crate) fn unsplittable(request: &Request<'_>) -> Cow<'static, str> {
-    let name = request.command.name;
-    match request.command.script {
-        ScriptUse::Text | ScriptUse::Digest => Fault::KeysSpanNodes.text().into(),
-        _ => format!("Dynomite: Keys of '{name}' belong to different nodes; a hash_tag keeps them together").into(),
+    /// Returns the error for a request whose keys have different owners.
+    pub(crate) fn unsplittable(&self, request: &Request<'_>) -> String {
+        let advice = self.advise_prefix(request.keys());
+        match request.command.script {
+            ScriptUse::Text | ScriptUse::Digest => format!("{}; {TAG_ADVICE}{advice}", Fault::KeysSpanNodes.text()),
+            _ => format!(
+                "Dynomite: Keys of '{}' belong to different nodes; {TAG_ADVICE}{advice}",
+                request.command.full_name()
+            ),
+        }
+    }
+
+    /// Returns the text that follows `TAG_ADVICE` for these keys.
+    pub(crate) fn advise_prefix<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> String {
+        let first = keys.next().unwrap_or_default();
+        match keys.map(|key| common_prefix(first, key)).min_by_key(String::len).unwrap_or_default() {
+            _ if self.settings.partitioner.hash == HashKind::RedisCluster => String::new(),
+            prefix if prefix.is_empty() => ", and so does a common prefix in hash_prefixes".to_owned(),
+            prefix => format!(", and so does hash_prefixes: ['{prefix}']"),
+        }
     }
 }
+
+pub(crate) const TAG_ADVICE: &str = "a hash_tag keeps them together";
 
 #[cfg(test)]
 mod tests {

@@ -54,6 +54,8 @@ pub struct CoordinatorSettings {
     pub client_port: u16,
     /// `advertise_clients` says where clients reach this node. Otherwise it is the address at which they asked.
     pub names_clients: bool,
+    /// The names under which clients of Redis Sentinel ask for the cluster.
+    pub sentinel_names: Vec<String>,
     /// Time limit of the datastore for one request.
     pub timeout: Duration,
     /// Maximum number of requests in progress per worker. Further requests are refused.
@@ -103,6 +105,9 @@ pub struct Coordinator {
     sampler: Sampler,
     hot_cache: HotCache,
     caches: ClientCaches,
+    /// The clients that have sent MONITOR.
+    monitors: Vec<ClientId>,
+    sentinel: clients::sentinel::Listeners,
     lanes: Lanes,
     /// Those of the topology, once a request of the log has needed them.
     shards: OnceCell<Shards>,
@@ -123,6 +128,8 @@ impl Coordinator {
             flight: Flight::new(LocalDatastore::new(control.clone(), stats.clone())),
             hot_cache: HotCache::new(control.requests.hot_cache().cloned()),
             caches: ClientCaches::default(),
+            monitors: Vec::new(),
+            sentinel: Default::default(),
             lanes: Lanes::default(),
             shards: OnceCell::new(),
             logs_left: 0,
@@ -175,6 +182,21 @@ impl Coordinator {
 
     #[inline]
     pub fn on_request(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> Admission {
+        let admission = self.take_request(client, request, now, effects);
+        if self.control.clients.has_monitors() && admission != Admission::RetryLater {
+            self.show_to_monitors(client, request, effects);
+        }
+        admission
+    }
+
+    #[inline]
+    fn take_request(
         &mut self,
         client: ClientId,
         request: &Request<'_>,
@@ -352,6 +374,7 @@ impl Coordinator {
         // The datastore may have got other data in between.
         self.hot_cache.clear();
         self.end_pause(now, effects);
+        self.announce_switch(effects);
     }
 
     /// Returns true if writes are waiting for `on_state`.

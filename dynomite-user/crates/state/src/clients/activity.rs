@@ -1,6 +1,6 @@
 //! The present activity of a client. Its worker writes it, and CLIENT LIST reads it in any worker.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use dynomite_base::Moment;
 use dynomite_protocol::resp::session::{Sizes, Totals};
@@ -17,6 +17,8 @@ pub struct Activity {
     bytes_in: AtomicU64,
     bytes_out: AtomicU64,
     requests: AtomicU64,
+    is_blocked: AtomicBool,
+    is_monitor: AtomicBool,
 }
 
 impl Activity {
@@ -28,6 +30,23 @@ impl Activity {
     pub fn on_request(&self, verb: Verb, now: Moment) {
         self.last_request_at.store(now.0, Ordering::Relaxed);
         self.verb.store(usize::from(verb.0) + 1, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub fn set_blocked(&self, is_blocked: bool) {
+        self.is_blocked.store(is_blocked, Ordering::Relaxed);
+    }
+
+    pub fn is_blocked(&self) -> bool {
+        self.is_blocked.load(Ordering::Relaxed)
+    }
+
+    pub fn set_monitor(&self, is_monitor: bool) {
+        self.is_monitor.store(is_monitor, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_monitor(&self) -> bool {
+        self.is_monitor.load(Ordering::Relaxed)
     }
 
     pub fn set_sizes(&self, unread: usize, unsent: usize) {

@@ -48,6 +48,8 @@ impl ClientInfo {
             age_seconds: now.since(self.since).as_secs(),
             idle_seconds: now.since(self.activity.last_request_at()).as_secs(),
             begun: self.begun,
+            is_blocked: self.activity.is_blocked(),
+            is_monitor: self.activity.is_monitor(),
             sizes: self.activity.sizes(self.begun.queued_bytes),
             totals: self.activity.totals(),
             command: self.activity.command(),

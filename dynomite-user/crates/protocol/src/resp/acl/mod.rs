@@ -4,6 +4,7 @@
 
 pub mod answer;
 pub mod log;
+mod newer;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 
 use dynomite_common::permit::Permit;
 
+use super::newer;
 use crate::commands::{Command, Flags, Needs, Routing, Stateful, Topic};
 use crate::request::Request;
 use crate::resp::commands::{COMMANDS, CONTAINERS};
@@ -256,7 +257,7 @@ impl Selector {
             Some(category) => commands_of(category).collect(),
             None => COMMANDS.iter().filter(|command| is_named(command, name)).collect(),
         };
-        if rows.is_empty() {
+        if rows.is_empty() && !newer::is_known(name) {
             let is_argument = name.split_once('|').is_some_and(|(command, _)| {
                 COMMANDS.iter().any(|row| row.name == command) && !CONTAINERS.contains(&command)
             });
@@ -283,13 +284,15 @@ impl Selector {
     }
 
     pub(crate) fn permits_everything(&self) -> bool {
-        self.has_all_keys && self.has_all_channels() && self.commands == CommandSet::all(true)
+        let may_forbid_learned = self.named.iter().any(|rule| rule.strip_prefix('-').is_some_and(newer::is_known));
+        self.has_all_keys && self.has_all_channels() && self.commands == CommandSet::all(true) && !may_forbid_learned
     }
 
-    /// The rules were read before the datastore was asked, so only their categories apply to a learned command.
+    /// The rules were read before the datastore was asked, so a learned command is looked up in their texts.
     fn permits(&self, command: &Command) -> bool {
         let Some(row) = learned::of(command.verb) else { return self.commands.has(command) };
-        let last = self.named.iter().rfind(|rule| row.categories.split(' ').any(|category| category == &rule[1..]));
+        let names = || row.categories.split(' ').chain([command.name]);
+        let last = self.named.iter().rfind(|rule| names().any(|name| name == &rule[1..]));
         last.map_or(self.starts_with_all, |rule| rule.starts_with('+'))
     }
 

@@ -148,6 +148,8 @@ fn clients() {
     client.check("client unblock x", "-ERR value is not an integer or out of range|");
     client.check("client unblock 7 x", "-ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR|");
     let facts = ClientFacts {
+        is_blocked: false,
+        is_monitor: false,
         address: &"1.2.3.4:5",
         local_address: &"6.7.8.9:10",
         age_seconds: 3,

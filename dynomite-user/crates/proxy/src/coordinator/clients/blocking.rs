@@ -189,7 +189,7 @@ impl Coordinator {
             entry.kind = Kind::Read;
         }
         if let Some(state) = client_mut(&mut self.clients, client) {
-            state.phase = ClientPhase::Blocked;
+            state.block();
             // The command may need another replica than the one that watches keys.
             state.begun.break_watch();
         }
@@ -212,10 +212,7 @@ impl Coordinator {
         };
         let (_, owners) = together(&self.topology, request.keys().map(|key| self.token(key)), Reach::All);
         if owners > 1 {
-            let name = request.command.full_name();
-            return Err(format!(
-                "Dynomite: Keys of '{name}' belong to different nodes; a hash_tag keeps them together"
-            ));
+            return Err(self.unsplittable(request));
         }
         let replicas = snitch::near(&self.topology, token).filter(|peer| !self.is_c(*peer, client.0, effects));
         let mut replicas: SmallVec<[Target; 4]> = replicas.map(|peer| Target::vote(peer, 0)).collect();

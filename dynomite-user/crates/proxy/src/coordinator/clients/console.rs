@@ -138,6 +138,11 @@ impl Coordinator {
         })
     }
 
+    /// Without users all clients have the same rights. Then it takes a login on this machine.
+    pub(super) fn is_operator(&self, client: ClientId, effects: &impl Effects) -> bool {
+        !self.control.accounts.users().is_open() || is_of_this_machine(client, effects)
+    }
+
     /// Answers CONFIG SET, SLOWLOG RESET, CLIENT PAUSE and CLIENT UNPAUSE, which are for operators.
     pub(crate) fn on_console_command(
         &mut self,
@@ -147,8 +152,7 @@ impl Coordinator {
         effects: &mut impl Effects,
     ) {
         let mut reply = self.buffers.empty();
-        // Without users all clients have the same rights. Then it takes a login on this machine.
-        let may = !self.control.accounts.users().is_open() || is_of_this_machine(client, effects);
+        let may = self.is_operator(client, effects);
         let done = match request.command.name {
             _ if !may => {
                 Err("ERR Dynomite: this is for clients of the node's machine, or for users with a password".to_owned())

@@ -33,6 +33,7 @@ impl Coordinator {
             ReplyTo::Client(position) => position,
             ReplyTo::Fragment { parent, number } => return self.on_fragment(parent, number, reply, now, effects),
             ReplyTo::Clock(peer) => return self.on_clock(peer, reply, started, now),
+            ReplyTo::Scripts(search) => return self.on_scripts(search, reply, now, effects),
             ReplyTo::Nobody | ReplyTo::Unasked(_) => return,
         };
         let Some(client) = client_mut(&mut self.clients, position.client) else { return };
@@ -56,7 +57,7 @@ impl Coordinator {
                     Some(text) => {
                         let node = self.control.console.info();
                         let text = info::as_served(text, is_cluster, self.settings.databases);
-                        let text = info::merge(&text, &node.clients, with_node.then_some(&node.node));
+                        let text = info::merge(&text, (&node.clients, &node.own), with_node.then_some(&node.node));
                         client.session.write_text(&text, &mut converted);
                     }
                     None => converted.extend_from_slice(reply.frame),
@@ -72,7 +73,7 @@ impl Coordinator {
             }
         }
         if client.reply_queue.is_empty() && matches!(client.phase, ClientPhase::AwaitsReplies | ClientPhase::Blocked) {
-            client.phase = ClientPhase::Reading;
+            client.read_on();
             effects.resume(position.client);
         }
     }

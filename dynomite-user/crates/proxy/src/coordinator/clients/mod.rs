@@ -8,12 +8,14 @@ mod databases;
 pub(crate) mod delivery;
 mod fenced;
 pub(crate) mod levels;
+mod monitors;
 pub(crate) mod node_commands;
 pub(crate) mod operator_commands;
 pub(crate) mod peer_requests;
 pub(crate) mod private;
 pub(crate) mod reply_queue;
 pub(crate) mod request_info;
+pub(crate) mod sentinel;
 pub(crate) mod series_replies;
 pub(crate) mod transactions;
 pub(crate) mod withdrawn;
@@ -107,6 +109,17 @@ pub(crate) struct ClientState {
 }
 
 impl ClientState {
+    pub(crate) fn block(&mut self) {
+        self.phase = ClientPhase::Blocked;
+        self.activity.set_blocked(true);
+    }
+
+    #[inline]
+    pub(crate) fn read_on(&mut self) {
+        self.phase = ClientPhase::Reading;
+        self.activity.set_blocked(false);
+    }
+
     /// In a cluster: the token of a watched key, if there is one.
     pub(crate) fn watched_token(&self) -> Option<Token> {
         Some(self.watched).filter(|_| !self.begun.is_first_watch())
@@ -150,6 +163,8 @@ impl Coordinator {
     /// The client has disconnected. Its requests continue, but their replies are dropped.
     pub fn disconnect(&mut self, client: ClientId) {
         self.unblock_logged(client);
+        self.end_monitor(client);
+        self.sentinel.forget(client);
         let Some(mut gone) = self.clients.get_mut(client.0 as usize).and_then(Option::take) else { return };
         self.caches.disconnect(gone.session.id());
         if gone.requester == Requester::Client {

@@ -65,6 +65,8 @@ impl Coordinator {
                 return Admission::Accepted;
             }
             Handler::Cluster => return self.on_cluster_command(client, request, now, effects),
+            Handler::Sentinel => return self.on_sentinel_command(client, request, effects),
+            Handler::Monitor => return self.on_monitor(client, request, effects),
             Handler::AclLog => {
                 let (version, mut reply) = (state.session.version(), self.buffers.empty());
                 self.control.accounts.refusals().answer(request, version, effects.epoch_micros(), &mut reply);
@@ -133,6 +135,7 @@ impl Coordinator {
                     self.end_connection_state(client, effects);
                     self.answer(client, &reply, effects);
                 }
+                self.end_monitor(client);
             }
             SessionResult::Level(text) => {
                 match std::str::from_utf8(text).ok().and_then(|text| text.parse::<ConsistencyLevel>().ok()) {
@@ -264,7 +267,9 @@ impl Coordinator {
     /// Unblocks a client through the datastore at which it waits, which does it without losing an element.
     fn unblock(&mut self, client: ClientId, id: u64, with_error: bool, now: Moment, effects: &mut impl Effects) {
         // With the log only XREAD waits at a datastore.
-        let is_reading = |info: &ClientInfo| info.activity.command().is_some_and(|command| command.kind == Kind::Read);
+        let is_reading = |info: &ClientInfo| {
+            info.activity.command().is_some_and(|command| command.kind == Kind::Read && command.name != "wait")
+        };
         if self.has_log() && !self.control.clients.roster().get(&id).is_some_and(is_reading) {
             return self.ask_writer_to_unblock(client, id, with_error, now);
         }

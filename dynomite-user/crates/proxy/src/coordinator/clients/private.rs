@@ -9,12 +9,12 @@ use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::resp3::{self, Shape};
 use dynomite_protocol::resp::state::{ConnectionState, EXEC, MULTI, NextStep, Push};
-use dynomite_protocol::resp::transaction;
+use dynomite_protocol::resp::{notifications, transaction};
 use dynomite_protocol::{Expect, Fault, Kind, Reply, Request, Routing, Stateful};
 use dynomite_ring::PeerId;
 
 use crate::coordinator::clients::blocking::may_block;
-use crate::coordinator::clients::{ClientPhase, client_mut, transform_of};
+use crate::coordinator::clients::{client_mut, transform_of};
 use crate::coordinator::effects::{Ask, ClientId, Effects, Outgoing};
 use crate::coordinator::run::deadlines::CLASS_DATASTORE;
 use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
@@ -113,6 +113,10 @@ impl Coordinator {
             {
                 return self.log_stateful(client, request, now, effects);
             }
+            Stateful::Blocking if self.has_log() && !self.is_served_alone(client) && request.command.name == "wait" => {
+                return self.log_census(client, request, now, effects);
+            }
+            Stateful::Subscribe(_) | Stateful::Unsubscribe(_) => self.note_sentinel_topics(client, request),
             Stateful::Blocking if !self.is_served_alone(client) && may_block(request) => {
                 return self.block_in_cluster(client, request, now, effects);
             }
@@ -173,7 +177,7 @@ impl Coordinator {
             && stateful == Stateful::Blocking
             && !state.reply_queue.is_empty()
         {
-            state.phase = ClientPhase::Blocked;
+            state.block();
         }
         Admission::Hold
     }
@@ -257,6 +261,7 @@ impl Coordinator {
     /// Ends the client's transaction, watches and subscriptions.
     pub(crate) fn end_connection_state(&mut self, client: ClientId, effects: &mut impl Effects) {
         client_mut(&mut self.clients, client).into_iter().for_each(|state| state.begun = ConnectionState::default());
+        self.sentinel.forget(client);
         effects.drop_private(client);
         effects.drop_replica(client);
     }
@@ -335,7 +340,9 @@ impl Coordinator {
             Work::Private(Private::Guarded { .. }) if transaction::is_executed(reply.frame) => {
                 self.continue_elsewhere(ticket, reply, now, effects);
             }
-            Work::Private(Private::Guarded { .. }) if reply.frame == b"*-1\r\n" => {
+            Work::Private(Private::Guarded { .. } | Private::Transaction(_)) | Work::Transaction(_)
+                if reply.frame == b"*-1\r\n" =>
+            {
                 let client = if let ReplyTo::Client(position) = reply_to { Some(position.client) } else { None };
                 let state = client.and_then(|client| client_mut(&mut self.clients, client));
                 let is_resp3 = state.is_some_and(|state| state.session.version() == Version::Resp3);
@@ -375,7 +382,9 @@ impl Coordinator {
 
     /// Handles a frame on the private connection that is not a reply: a message, or the confirmation of a subscription.
     pub fn on_push(&mut self, client: ClientId, frame: &[u8], now: Moment, effects: &mut impl Effects) {
-        let Some(state) = client_mut(&mut self.clients, client) else { return };
+        let Some(state) = client_mut(&mut self.clients, client).filter(|_| !notifications::is_of_own_key(frame)) else {
+            return;
+        };
         let subscriptions = state.begun.summary();
         let push = state.begun.on_push(frame);
         let ticket = if push == Push::Answer { state.reply_queue.next_ticket() } else { None };

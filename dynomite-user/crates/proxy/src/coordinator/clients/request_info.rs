@@ -3,7 +3,8 @@
 
 use dynomite_base::stats::hot_keys::SAMPLED;
 use dynomite_base::stats::slow_log::{KEY_BYTES_MAX, SlowLogEntry};
-use dynomite_base::{Histogram, Moment, Stats};
+use dynomite_base::{Histogram, Moment, Stat, Stats};
+use dynomite_protocol::resp::lookups::Lookups;
 use dynomite_protocol::{Command, Kind, Reply, Request, Routing, Stateful};
 
 use crate::coordinator::Coordinator;
@@ -150,7 +151,7 @@ impl RequestInfo {
             LatencyClass::Write => stats.record(Histogram::latency_write, micros),
             LatencyClass::Blocking => stats.record(Histogram::latency_blocking, micros),
         }
-        self.count_reply(reply.frame.len() as u64, client, micros, stats, effects);
+        self.count_reply(reply.frame, client, micros, stats, effects);
     }
 
     /// The same for requests of a series, which have no traces and do not block.
@@ -165,7 +166,7 @@ impl RequestInfo {
         let mut writes = 0;
         for (reply, info) in replies.iter().zip(requests) {
             writes += u32::from(info.command.is_some_and(|command| command.kind == Kind::Write));
-            info.count_reply(reply.len() as u64, client, micros, stats, effects);
+            info.count_reply(reply, client, micros, stats, effects);
         }
         for (histogram, times) in
             [(Histogram::latency_read, replies.len() as u32 - writes), (Histogram::latency_write, writes)]
@@ -177,14 +178,27 @@ impl RequestInfo {
     }
 
     #[inline(always)]
-    fn count_reply(&self, reply_bytes: u64, client: ClientId, micros: u64, stats: &Stats, effects: &impl Effects) {
+    fn count_reply(&self, reply: &[u8], client: ClientId, micros: u64, stats: &Stats, effects: &impl Effects) {
+        let reply_bytes = reply.len() as u64;
         if let Some(command) = self.command {
             stats.count_command(command.verb.0);
+            count_lookups(command, reply, stats);
         }
         stats.record(Histogram::reply_size, reply_bytes);
         if stats.is_slow_or_large(micros, reply_bytes.max(self.bytes.into())) {
             log_slow(self, (micros, reply_bytes), client, stats, effects);
         }
+    }
+}
+
+#[inline(always)]
+fn count_lookups(command: &Command, reply: &[u8], stats: &Stats) {
+    let Lookups { hits, misses } = Lookups::of(command, reply);
+    if hits > 0 {
+        stats.add(Stat::read_hits, hits);
+    }
+    if misses > 0 {
+        stats.add(Stat::read_misses, misses);
     }
 }
 

@@ -14,7 +14,7 @@ use dynomite_protocol::{Expect, Fault, Kind, Reply, Request, Routing, Stateful, 
 use dynomite_ring::{ConsistencyLevel, PeerId, Reach, Token, snitch, together};
 use smallvec::SmallVec;
 
-use crate::coordinator::classify::unsplittable;
+use crate::coordinator::classify::TAG_ADVICE;
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::clients::private::{Private, UNWATCH};
 use crate::coordinator::effects::{Ask, ClientId, Effects, Outgoing};
@@ -85,12 +85,16 @@ impl Coordinator {
         let cannot_split = watched.is_some() && !has_log;
         if !self.settings.route.splits_transactions || cannot_split {
             let remedy = if cannot_split { "" } else { ", or split_transactions divides the transaction" };
-            let why = "Dynomite: Keys of a transaction belong to different nodes; a hash_tag keeps them together";
-            return Some(format!("{why}{remedy}"));
+            let mut named: Vec<Vec<u8>> = Vec::new();
+            transaction::each(transaction.frames(), |earlier| named.extend(earlier.keys().map(<[u8]>::to_vec)));
+            named.extend(state.logged.guards.iter().filter(|_| watched.is_some()).map(|guard| guard.key().to_vec()));
+            let advice = self.advise_prefix(named.iter().map(Vec::as_slice).chain(request.keys()));
+            return Some(format!(
+                "Dynomite: Keys of a transaction belong to different nodes; {TAG_ADVICE}{advice}{remedy}"
+            ));
         }
         transaction.is_split = true;
-        (is_split(&mut keys.into_iter()) && !split::is_splittable(request.command))
-            .then(|| unsplittable(request).into())
+        (is_split(&mut keys.into_iter()) && !split::is_splittable(request.command)).then(|| self.unsplittable(request))
     }
 
     /// Sends a transaction to every replica of its keys, as one request. The client gets the reply to EXEC.
@@ -198,11 +202,9 @@ impl Coordinator {
         let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
         let is_first = state.begun.is_first_watch();
         let why = match leader {
-            None => Some(Fault::PeerNotConnected.text()),
+            None => Some(Some(Fault::PeerNotConnected.text())),
             // Another replica leads now. The earlier keys are not watched there.
-            Some(_) if owners > 1 || !is_first && leader != Some(state.watched_at) => {
-                Some("Dynomite: Keys of 'watch' belong to different nodes; a hash_tag keeps them together")
-            }
+            Some(_) if owners > 1 || !is_first && leader != Some(state.watched_at) => Some(None),
             Some(leader) => {
                 (state.watched_at, state.watched) = (leader, tokens[0]);
                 None
@@ -211,7 +213,8 @@ impl Coordinator {
         if let Some(why) = why {
             state.begun.lose_watch();
             self.stats.bump(Stat::client_refused_commands);
-            return self.refuse(client, request, why, effects);
+            let why = why.map_or_else(|| self.unsplittable(request), str::to_owned);
+            return self.refuse(client, request, &why, effects);
         }
         state.begun.begin(request);
         // The connection may still watch the keys of an earlier transaction.

@@ -108,10 +108,10 @@ impl Coordinator {
     /// Lets a client go on, with its command that was taken back if it has one.
     pub(crate) fn resume_paused(&mut self, client: ClientId, now: Moment, effects: &mut impl Effects) {
         let Some(state) = client_mut(&mut self.clients, client) else { return };
-        state.phase = ClientPhase::Reading;
+        state.read_on();
         let frame = std::mem::take(&mut state.withdrawn);
         let mut admission = Admission::Accepted;
-        transaction::each(&frame, |request| admission = self.on_request(client, request, now, effects));
+        transaction::each(&frame, |request| admission = self.take_request(client, request, now, effects));
         match admission {
             Admission::Accepted => effects.resume(client),
             Admission::Hold => {}

@@ -28,6 +28,8 @@ pub(crate) struct Run {
     pub started: Moment,
     /// No request may join it.
     pub is_closed: bool,
+    /// A request may add an element for which another client waits.
+    pub may_push: bool,
 }
 
 #[derive(Default)]
@@ -45,9 +47,9 @@ pub(crate) struct Lanes {
 impl Lanes {
     /// Returns the run for a request: the lane's newest one if `joins` accepts it, or else a new one.
     #[inline]
-    pub fn run_for(&mut self, lane: Lane, joins: impl Fn(&Call) -> bool, new: impl FnOnce() -> Run) -> &mut Run {
+    pub fn run_for(&mut self, lane: Lane, joins: impl Fn(&Run) -> bool, new: impl FnOnce() -> Run) -> &mut Run {
         let has_room = |run: &Run| {
-            !run.is_closed && run.tickets.len() < REQUESTS_MAX && run.frames.len() < BYTES_MAX && joins(&run.call)
+            !run.is_closed && run.tickets.len() < REQUESTS_MAX && run.frames.len() < BYTES_MAX && joins(run)
         };
         if !self.open.as_ref().is_some_and(|(open, run)| *open == lane && has_room(run)) {
             self.close_open();
@@ -94,6 +96,7 @@ impl Lanes {
             };
             self.last_number += 1;
             run.call.frames = std::mem::take(&mut run.frames).into();
+            run.call.requests = run.tickets.len() as u32;
             let waited = now.since(run.started).as_millis() as u32;
             let scripts = std::mem::take(&mut run.call.scripts);
             let call = Call { timeout: run.call.timeout.saturating_sub(waited), scripts, ..run.call.clone() };

@@ -45,7 +45,14 @@ impl Coordinator {
         if let Some(state) = &mut state {
             state.logged.outstanding -= run.tickets.len();
             state.logged.is_unapplied |= replies.is_unapplied;
-            state.logged.is_blocked &= run.call.wait.is_none();
+            state.logged.wait.take_if(|_| run.call.wait.is_some());
+            for write in replies.last_writes {
+                match state.logged.last_writes.iter_mut().find(|known| known.tokens.id() == write.tokens.id()) {
+                    // The next write may be executed by a replica that lacks this one.
+                    Some(known) => known.entries.join(&write.entries),
+                    None => state.logged.last_writes.push(write),
+                }
+            }
             let is_watch = run.is_closed
                 && request_of(&run.call.frames)
                     .is_some_and(|one| one.command.routing == Routing::Stateful(Stateful::Watch));

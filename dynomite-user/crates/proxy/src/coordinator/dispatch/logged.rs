@@ -5,21 +5,22 @@
 //! writer. A request that must take the other way than its predecessors waits for their replies.
 
 mod barriers;
+pub(crate) mod scripts;
 mod waits;
 
 use std::time::Duration;
 
 use dynomite_base::{Moment, Stat};
-use dynomite_log::call::{self, Call, Guard, Level, Submission};
-use dynomite_protocol::resp::encode::{self, Version};
+use dynomite_log::call::{self, Call, Guard, LastWrite, Level, Submission};
+use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::state::Transaction;
 use dynomite_protocol::resp::transaction;
 use dynomite_protocol::{Across, Database, Flags, Keys, Kind, Merge, Request, Routing, ScriptUse, Stateful, split};
 use dynomite_ring::{ConsistencyLevel, Shards, Token, TokenSet};
-use dynomite_state::{DatastoreFault, Phase};
+use dynomite_state::{DatastoreFault, KeyWait, Phase};
 
 use crate::coordinator::Coordinator;
-use crate::coordinator::classify::{Route, unsplittable};
+use crate::coordinator::classify::Route;
 use crate::coordinator::clients::{ClientState, Requester, client_mut, transform_of};
 use crate::coordinator::dispatch::lanes::Run;
 use crate::coordinator::effects::{ClientId, Effects};
@@ -38,8 +39,12 @@ pub(crate) struct LoggedClient {
     pub outstanding: usize,
     /// The `Coordinator::lanes_of` of those requests.
     lanes: u64,
-    /// It waits in the writer for an element.
-    pub is_blocked: bool,
+    /// It waits in the writer, for an element or for replicas.
+    pub wait: Option<Box<KeyWait>>,
+    /// Its last write in each shard, for WAIT.
+    pub last_writes: Vec<LastWrite>,
+    /// The other nodes were asked for the scripts of its next request.
+    has_sought: bool,
     pub guards: Vec<Guard>,
     /// This node's datastore may lack one of its acknowledged writes.
     pub is_unapplied: bool,
@@ -80,6 +85,7 @@ fn new_run(client: ClientId, tokens: &TokenSet, level: Level, timeout: Duration,
         client,
         started: now,
         is_closed: false,
+        may_push: false,
     }
 }
 
@@ -88,6 +94,12 @@ pub(crate) fn changes_data(request: &Request<'_>) -> bool {
     let command = request.command;
     command.kind == Kind::Write
         && (command.keys != Keys::None || command.has(Flags::WRITES_ALL_KEYS) || command.has(Flags::CHANGES_FUNCTIONS))
+}
+
+/// Returns true for a read that shows when consumers have polled. A poll that finds nothing leaves no entry, so only the leader knows.
+fn shows_polls(request: &Request<'_>) -> bool {
+    request.command.routing == Routing::OwnRack
+        && (request.command.name == "xinfo consumers" || request.command.name == "xinfo stream" && request.args > 3)
 }
 
 /// Returns true if EXEC must wait for requests that have gone straight to a datastore, or into other lanes.
@@ -141,6 +153,7 @@ impl Coordinator {
                     || state.logged.outstanding > 0
                     || state.levels.of(request) != ConsistencyLevel::DcOne
                     || command.runs_script()
+                    || shows_polls(request)
                     || state.watched_token().is_some()
                     || state.session.tracking().is_some()
                     || self.control.datastore.has(DatastoreFault::Log)
@@ -170,7 +183,7 @@ impl Coordinator {
         if request.key.is_some() && request.has_many_keys() && request.keys().any(|key| shard_of(key) != shard) {
             if !split::is_splittable(command) {
                 self.stats.bump(Stat::client_refused_commands);
-                self.refuse(client, request, &unsplittable(request), effects);
+                self.refuse(client, request, &self.unsplittable(request), effects);
                 return;
             }
             let split = split::split(request, shard_of);
@@ -213,19 +226,6 @@ impl Coordinator {
         }
     }
 
-    /// The datastores know scripts only in their wrapped form, so the node answers from the texts that it has seen.
-    fn answer_script_exists(&mut self, client: ClientId, request: &Request<'_>, effects: &mut impl Effects) {
-        let mut reply = Vec::new();
-        encode::array_head(request.args as usize - 2, &mut reply);
-        let scripts = self.control.requests.scripts();
-        request
-            .arguments()
-            .skip(2)
-            .for_each(|digest| encode::integer(scripts.get(digest).is_some().into(), &mut reply));
-        drop(scripts);
-        self.answer(client, &reply, effects);
-    }
-
     /// The writer answers every call in time, so the ticket has no deadline.
     fn open_logged(&mut self, reply_to: ReplyTo, transform: ReplyTransform, work: Work, now: Moment) -> Ticket {
         let entry = RequestState { reply_to, transform, kind: Kind::Read, started: now, work };
@@ -243,7 +243,7 @@ impl Coordinator {
         let (command, kind) = (request.command, request.command.kind);
         let text = command.runs_script().then(|| self.script_text(request)).flatten();
         let needs_leader = call::needs_leader(request) && !(command.runs_script() && self.only_reads(request));
-        let lanes = self.lanes_of(request);
+        let (lanes, is_contested) = (self.lanes_of(request), self.pops_waited_key(request));
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         (state.logged.outstanding, state.logged.lanes) = (state.logged.outstanding + 1, lanes);
         let (level, id) = (level_of(state.levels.of(request), kind), state.session.id());
@@ -254,15 +254,18 @@ impl Coordinator {
         let (shards, timeout) = (self.shards.get_or_init(|| Shards::of(&self.topology)), self.datastore_timeout());
         let all = (lanes == u64::MAX).then(TokenSet::all);
         let tokens = all.as_ref().unwrap_or_else(|| shards.tokens(shard));
-        let joins = |call: &Call| {
-            call.database == database && (call.level == level || kind == Kind::Read && call.level > level)
+        let joins = |Run { call, may_push, .. }: &Run| {
+            call.database == database
+                && (call.level == level || kind == Kind::Read && call.level > level)
+                && !(is_contested && *may_push)
         };
         let run = self.lanes.run_for((id, tokens.id()), joins, || new_run(client, tokens, level, timeout, now));
         run.call.has_flush |= command.has(Flags::WRITES_ALL_KEYS);
         run.frames.extend_from_slice(request.frame);
         run.tickets.push(ticket);
         run.call.has_writes |= kind == Kind::Write;
-        run.call.needs_leader |= needs_leader || is_watching;
+        run.may_push |= kind == Kind::Write && !is_contested;
+        run.call.needs_leader |= needs_leader || is_watching || shows_polls(request);
         run.call.is_cached |= is_cached;
         run.call.has_scripts |= command.runs_script();
         (run.call.is_resp3, run.call.database, run.call.reads_by_leader) = (is_resp3, database, reads_by_leader);
@@ -290,17 +293,9 @@ impl Coordinator {
         for request in requests {
             run.frames.extend_from_slice(request.frame);
             run.call.has_writes |= request.command.kind == Kind::Write;
+            run.may_push |= request.command.kind == Kind::Write;
             run.call.needs_leader |= call::needs_leader(request);
         }
-    }
-
-    /// Remembers the text of EVAL, and returns that of EVALSHA.
-    fn script_text(&mut self, request: &Request<'_>) -> Option<std::sync::Arc<[u8]>> {
-        self.remember_script(request);
-        self.control
-            .requests
-            .scripts()
-            .get(request.argument(1).filter(|_| request.command.script == ScriptUse::Digest)?)
     }
 
     /// Returns a call of one request or transaction that the leader executes at the client's level for writes.
@@ -416,6 +411,7 @@ impl Coordinator {
     fn leave_log(&mut self, logs: u64) {
         // The writer's table of watched keys ends with it.
         self.break_watches();
+        self.clients.iter_mut().flatten().for_each(|state| state.logged.last_writes = Vec::new());
         if self.lanes.is_idle() {
             self.logs_left = logs;
             self.control.replication.mode.count_idle_worker();

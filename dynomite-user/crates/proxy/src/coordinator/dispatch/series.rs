@@ -81,6 +81,7 @@ impl Coordinator {
             && (has_both_kinds || request.command.kind == first.command.kind)
             && level.is_none_or(|level| state.levels.of(&request) == level)
             && (way != Way::FirstReplica || request.command.fast)
+            && (way != Way::Logged || requests.is_empty() || !self.pops_waited_key(&request))
             && state.session.refusal(&request).is_none()
             && (version == Version::Resp2 || transform_of(&request, &state.session) == transform)
             && let Some((target, token)) = self.target_in_series(way, request.key.unwrap_or_default())

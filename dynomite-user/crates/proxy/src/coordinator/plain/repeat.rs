@@ -62,7 +62,7 @@ impl Flight {
                 Some(ReplyTo::Client(position)) => position,
                 _ => return false,
             },
-            ReplyTo::Nobody | ReplyTo::Unasked(_) | ReplyTo::Clock(_) => return false,
+            ReplyTo::Nobody | ReplyTo::Unasked(_) | ReplyTo::Clock(_) | ReplyTo::Scripts(_) => return false,
         };
         client_mut(cx.clients, position.client).is_some_and(|client| client.reply_queue.is_apart(position))
     }

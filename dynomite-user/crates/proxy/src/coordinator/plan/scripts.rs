@@ -12,7 +12,6 @@ use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::resp::{encode, replay, script_text};
 use dynomite_protocol::{Keys, Kind, Request, Routing, ScriptUse};
 use dynomite_ring::{ConsistencyLevel, Token, snitch};
-use dynomite_state::Texts;
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::client_mut;
@@ -110,11 +109,11 @@ impl Coordinator {
             _ if request.command.kind == Kind::Read && !self.has_log() => {}
             (ScriptUse::Text, ..) if !request.has_valid_key_count() => {}
             (ScriptUse::Text, Some(text), _) | (ScriptUse::Load, _, Some(text)) => {
-                self.control.requests.scripts().insert(text);
+                self.control.requests.add_script(text, request.command.script == ScriptUse::Load);
             }
             // The datastore refuses any other form.
             (ScriptUse::Flush, _, mode) if request.args <= 3 && mode.is_none_or(is_mode) => {
-                *self.control.requests.scripts() = Texts::default();
+                self.control.requests.forget_scripts();
                 if self.has_log() {
                     self.lanes.send(None, |_| dynomite_log::call::Submission::ForgetScripts);
                 }

@@ -62,6 +62,7 @@ pub(crate) const CLASS_STALLED: u8 = 6;
 const CLASS_FAILOVER: u8 = 7;
 pub(crate) const CLASS_PROBE: u8 = 8;
 pub(crate) const CLASS_EARLY: u8 = 9;
+pub(crate) const CLASS_SCRIPTS: u8 = 10;
 
 /// After so long a quorum's read asks the replicas that it held back, and a write at `dc_one` takes any replica's answer.
 pub(crate) const HEDGE_AFTER: Duration = Duration::from_millis(20);

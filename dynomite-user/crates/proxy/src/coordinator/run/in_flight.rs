@@ -73,7 +73,7 @@ pub struct InFlight<T> {
 }
 
 /// Number of deadline classes: the coordinator's `CLASS_…`.
-pub(crate) const CLASSES: usize = 10;
+pub(crate) const CLASSES: usize = 11;
 /// The class for entries without a deadline.
 pub(crate) const NO_DEADLINE: u8 = u8::MAX;
 

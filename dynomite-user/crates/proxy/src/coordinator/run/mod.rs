@@ -82,6 +82,8 @@ pub(crate) enum ReplyTo {
     },
     /// This node, about the datastore of a peer: see `clocks`.
     Clock(PeerId),
+    /// This node, about scripts that it lacks. The ticket holds the client that needs them.
+    Scripts(Ticket),
     /// The client has disconnected, or already has its reply.
     Nobody,
     /// The node has made the request itself, for this database.
@@ -191,7 +193,7 @@ impl Flight {
             },
             ReplyTo::Fragment { parent, .. } => parent.database(),
             ReplyTo::Unasked(database) => database,
-            ReplyTo::Clock(_) | ReplyTo::Nobody => Database::FIRST,
+            ReplyTo::Clock(_) | ReplyTo::Scripts(_) | ReplyTo::Nobody => Database::FIRST,
         };
         self.tickets.open_in(database, entry, class, deadline)
     }

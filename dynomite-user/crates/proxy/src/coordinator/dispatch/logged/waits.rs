@@ -1,16 +1,17 @@
-//! WATCH and blocking commands while the node has the log. The writer keeps their state.
+//! WATCH, WAIT and blocking commands while the node has the log. The writer keeps their state.
 
 use std::time::Duration;
 
 use dynomite_base::{Moment, Stat};
-use dynomite_log::call::{Level, Submission, Wait};
+use dynomite_log::call::{self, Census, LastWrite, Level, Submission, Wait};
 use dynomite_protocol::resp::encode;
+use dynomite_protocol::resp::head::canonical;
 use dynomite_protocol::{Across, Merge, Request, Routing, Stateful};
 use dynomite_ring::TokenSet;
 
 use super::new_run;
 use crate::coordinator::clients::withdrawn::wait_of;
-use crate::coordinator::clients::{ClientPhase, client_mut, transform_of};
+use crate::coordinator::clients::{client_mut, transform_of};
 use crate::coordinator::dispatch::lanes::Run;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::run::{ReplyTo, ReplyTransform, Work};
@@ -44,9 +45,7 @@ impl Coordinator {
                 .into_iter()
                 .for_each(|state| state.begun.lose_watch());
             self.stats.bump(Stat::client_refused_commands);
-            let name = request.command.full_name();
-            let why = format!("Dynomite: Keys of '{name}' belong to different nodes; a hash_tag keeps them together");
-            return self.refuse(client, request, &why, effects);
+            return self.refuse(client, request, &self.unsplittable(request), effects);
         }
         if is_watch {
             self.log_watch(client, request, now);
@@ -77,6 +76,8 @@ impl Coordinator {
 
     fn log_wait(&mut self, client: ClientId, request: &Request<'_>, is_split: bool, now: Moment) {
         let runs = if is_split { self.runs_of(request) } else { Vec::new() };
+        let waited =
+            self.control.clients.waited_keys.begin(call::sources(request).map(|key| self.token(key)).collect());
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         let millis = if state.has_ended { Some(0) } else { wait_of(request) };
         let (frame, key, millis) = match is_split {
@@ -84,7 +85,8 @@ impl Coordinator {
             false => (request.frame.to_vec(), request.key, millis),
         };
         state.logged.turns.take_if(|_| !is_split);
-        (state.phase, state.logged.is_blocked) = (ClientPhase::Blocked, true);
+        state.block();
+        state.logged.wait = Some(Box::new(waited));
         let wait = Wait { client: state.session.id(), millis };
         let reply =
             (ReplyTo::Client(state.reply_queue.take(client)), Work::Logged, transform_of(request, &state.session));
@@ -94,9 +96,52 @@ impl Coordinator {
         }
     }
 
+    /// Returns true for a pop of a key for which a client of this node may be blocked. That client must get its turn between
+    /// this request and the pushes before it, so they are different calls.
+    #[inline]
+    pub(crate) fn pops_waited_key(&self, request: &Request<'_>) -> bool {
+        call::is_pop(request.command)
+            && call::sources(request).any(|key| self.control.clients.waited_keys.has(self.token(key)))
+    }
+
+    /// Handles WAIT. The client's earlier requests are answered.
+    pub(crate) fn log_census(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> Admission {
+        let (wanted, millis) = match [1, 2].map(|at| request.argument(at).and_then(canonical)) {
+            [None, _] => return self.refuse(client, request, "value is not an integer or out of range", effects),
+            [_, None] => return self.refuse(client, request, "timeout is not an integer or out of range", effects),
+            [_, Some(..0)] => return self.refuse(client, request, "timeout is negative", effects),
+            // No wait ends after more than a century.
+            [Some(wanted), Some(millis)] => {
+                (wanted.max(0) as usize, Some(millis as u64).filter(|millis| (1..1 << 42).contains(millis)))
+            }
+        };
+        let (tokens, waited) = (self.tokens_of_shard(None), self.control.clients.waited_keys.begin(Vec::new()));
+        let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
+        let mut writes = state.logged.last_writes.clone();
+        if writes.is_empty() {
+            writes.push(LastWrite { tokens, entries: Default::default() });
+        }
+        state.block();
+        state.logged.wait = Some(Box::new(waited));
+        let wait = Wait { client: state.session.id(), millis: if state.has_ended { Some(0) } else { millis } };
+        let reply = (ReplyTo::Client(state.reply_queue.take(client)), Work::Logged, ReplyTransform::AsIs);
+        if let Some(mut prepared) = self.run_alone(client, None, request.frame.to_vec()) {
+            (prepared.run.call.wait, prepared.run.call.census) =
+                (Some(wait), Some(Box::new(Census { wanted, writes })));
+            self.submit(prepared, reply, now);
+        }
+        Admission::Hold
+    }
+
     /// Ends the wait of a client that waits in the writer. Returns false if it does not.
     pub(crate) fn unblock_logged(&mut self, client: ClientId) -> bool {
-        let Some(state) = client_mut(&mut self.clients, client).filter(|state| state.logged.is_blocked) else {
+        let Some(state) = client_mut(&mut self.clients, client).filter(|state| state.logged.wait.is_some()) else {
             return false;
         };
         let id = state.session.id();
