@@ -289,7 +289,7 @@ dyn_o_mite:
   # advertise_clients: redis1.example.com:6379
 
   # The names of masters under which clients of Redis Sentinel find a node of this cluster: see
-  # docs/clients.md. Without this option the name is mymaster.
+  # docs/clients.md. Blanks and commas separate names. Without this option the name is mymaster.
   # sentinel_names: mymaster
 
   # How keys become tokens. All nodes need the same hash, hash_tag and hash_prefixes. An existing cluster

@@ -45,6 +45,17 @@ fn a_monitor_sees_the_clients_of_all_workers() {
 }
 
 #[test]
+fn a_restart_closes_a_monitor() {
+    let Some(datastore) = Datastore::redis() else { return };
+    let mut node = Node::before(&datastore);
+    let mut monitor = node.client();
+    assert_eq!(monitor.ask("MONITOR"), Value::ok());
+    node.replace().unwrap();
+    let lines = String::from_utf8(monitor.rest()).unwrap();
+    assert!(lines.lines().all(|line| line.ends_with("\"PING\"")), "{lines}");
+}
+
+#[test]
 fn a_monitor_needs_the_permission_for_dangerous_commands_and_sees_no_password() {
     let Some(datastore) = Datastore::redis() else { return };
     let directory = tempfile::tempdir().unwrap();

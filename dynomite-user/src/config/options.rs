@@ -251,7 +251,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 |config, value| config.advertise_clients = Some(advertised(value.text())?);
             "sentinel_names" Words, Absent("mymaster"),
                 "The names of masters under which clients of Redis Sentinel find a node of this cluster: see \
-                 docs/clients.md. Without this option the name is mymaster.",
+                 docs/clients.md. Blanks and commas separate names. Without this option the name is mymaster.",
                 |config, value| config.sentinel_names.push(value.text().to_owned());
             "hash" Choice(HASHES), Is("murmur"),
                 "How keys become tokens. All nodes need the same hash, hash_tag and hash_prefixes. An existing cluster \

@@ -136,6 +136,7 @@ pub(super) impl Worker {
                 Ok(ControlMessage::Sockets(to)) => self.send_sockets(&to),
                 Ok(ControlMessage::StopAccepting(unconfirmed)) => {
                     self.stop_accepting();
+                    self.coordinator.close_monitors(&mut self.io);
                     self.ask_peers_to_leave(Some(unconfirmed));
                 }
                 Ok(ControlMessage::Answer(unconfirmed)) => drop(unconfirmed),

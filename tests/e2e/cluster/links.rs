@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use dynomite_tests::exposition::samples;
 use dynomite_tests::resp::words;
 use dynomite_tests::{Client, Cluster, SetOnDrop, Shape, Value, until};
 
@@ -79,6 +80,12 @@ fn links_that_are_opened_anew_fail_no_request() {
         for turn in 1..=10 {
             cluster.members[0].node.post("/v1/peers?action=reset&peer=all");
             until("there are new links", || cluster.members[0].node.stat("peer_connects") >= connects + 2 * turn);
+            // A reset leaves a link alone that still waits for its greeting.
+            until("they are up", || {
+                let all = samples(&cluster.members[0].node.get("/metrics"));
+                all.iter().filter(|(name, links)| name.starts_with("dynomite_peers_links{") && **links > 0.0).count()
+                    == 2
+            });
         }
     });
 }

@@ -47,6 +47,12 @@ fn the_waiters_of_a_node_are_served_in_order_and_before_its_later_pops() {
                 assert_eq!(replies, [Value::Integer(3), Value::bulk("c"), Value::Null], "{level} {member} {round}");
                 assert_eq!(waiters.each_mut().map(|waiter| waiter.reply().elements()[1].text()), ["a", "b"]);
             }
+            let lines = ["BLPOP {q}other {q} 0", "BLPOP {q} 0", "BLPOP {q} 0", "BLPOP {q}other {q} 0"];
+            let mut waiters = lines.map(|line| blocked(&cluster, member, line));
+            // The first attempts of the waiters have ended before this reply.
+            assert_eq!(pusher.ask("LPOP {q}"), Value::Null);
+            assert_eq!(pusher.ask("RPUSH {q} a b c d"), Value::Integer(4));
+            assert_eq!(waiters.each_mut().map(|waiter| waiter.reply().elements()[1].text()), ["a", "b", "c", "d"]);
             let mut waiter = blocked(&cluster, member, "BZPOPMIN {q}z 0");
             assert_eq!(pipeline(&mut pusher, &["ZADD {q}z 1 m", "ZPOPMIN {q}z"])[1], Value::Array(Vec::new()));
             assert_eq!(waiter.reply().elements()[1].text(), "m");
@@ -174,4 +180,9 @@ fn the_error_for_keys_of_different_owners_names_their_prefix() {
     );
     errors.extend(pipeline(&mut client, &["MULTI", &format!("GET {one}"), &format!("GET {other}")]).pop());
     errors.iter().for_each(|error| assert!(error.text().contains("hash_prefixes: ['bull:']"), "{error:?}"));
+    let mut pairs = (0..).map(|number| [format!("lock:{number}"), format!("lock-signal:{number}")]);
+    let [lock, signal] = pairs.find(|[one, other]| cluster.owners(one) != cluster.owners(other)).unwrap();
+    assert!(
+        cluster.client(0).ask(&format!("EVAL return 2 {lock} {signal}")).text().contains("hash_prefixes: ['lock']")
+    );
 }

@@ -234,6 +234,7 @@ fn a_script_cannot_take_an_undeclared_lock_that_has_expired_too_early() {
         "#!lua name=l\nredis.register_function('f', function(_, all) return redis.call('GET', all[#all]) end)";
     assert_eq!(holder.call(["FUNCTION", "LOAD", library]).text(), "l");
     assert_eq!(holder.ask("SET lock first NX PX 3000"), Value::ok());
+    cluster.until_equal();
     followers.iter().for_each(|at| cluster.members[*at].datastore.as_ref().unwrap().pause());
     assert_eq!(holder.ask("PEXPIRE lock 600000"), Value::Integer(1));
     cluster.members[leader].node.kill();

@@ -113,7 +113,7 @@ fn plain_replication_divides_no_watched_transaction() {
     let ([one, other], mut client) = (keys(&cluster), cluster.client(0));
     let replies =
         [&format!("WATCH {one}"), "MULTI", &format!("INCR {other}"), "EXEC"].map(|line| client.ask(line).text());
-    assert!(replies[2].ends_with("keeps them together") && replies[3].starts_with("EXECABORT"), "{replies:?}");
+    assert!(replies[2].ends_with("of a new cluster") && replies[3].starts_with("EXECABORT"), "{replies:?}");
 }
 
 #[test]

@@ -126,6 +126,7 @@ fn scripts_without_keys_write_everywhere_or_nowhere() {
 
 #[test]
 fn keys_of_different_owners_are_refused_by_the_commands_name() {
+    let advice = "a hash_tag keeps them together, and so does a common prefix in the hash_prefixes of a new cluster";
     let Some(cluster) = start(&[]) else { return };
     let mut client = cluster.client(0);
     // `foo` and `bar` are on different nodes.
@@ -144,12 +145,11 @@ fn keys_of_different_owners_are_refused_by_the_commands_name() {
     ] {
         let name = line.split(' ').next().unwrap().to_lowercase();
         let reply = client.ask(line).text();
-        let expected =
-            format!("ERR Dynomite: Keys of '{name}' belong to different nodes; a hash_tag keeps them together");
+        let expected = format!("ERR Dynomite: Keys of '{name}' belong to different nodes; {advice}");
         assert_eq!(reply, expected, "{line}");
     }
     let reply = client.call(["EVAL", "return 1", "2", "foo", "bar"]).text();
-    assert_eq!(reply, "ERR Dynomite: Keys in the script cannot span multiple nodes");
+    assert_eq!(reply, format!("ERR Dynomite: Keys in the script cannot span multiple nodes; {advice}"));
     // Keys with the same tag are on the same node, on every replica.
     for (line, expected) in [
         ("SADD {t}a 1 2 3", Value::Integer(3)),

@@ -60,14 +60,17 @@ struct Queue {
     /// The last task that an ending one has woken since an attempt has found nothing, and whether any has ended since.
     woken: u64,
     has_served: bool,
+    /// The key was written since the first task last found nothing.
+    may_have_elements: bool,
 }
 
 impl Queue {
     /// Each waiter that leaves may have left elements, so the next one tries. From the second one on, two do: many elements
-    /// then reach many waiters in a few round trips to the leader.
+    /// then reach many waiters in a few round trips to the leader. The waiters of an empty key stay, because they could
+    /// take the elements of their other keys out of turn.
     fn remove(&mut self, task: u64, woken: &mut Vec<u64>) {
         let is_first = self.tasks.first() == Some(&task);
-        if self.tasks.remove(&task) && (is_first || task <= self.woken) {
+        if self.tasks.remove(&task) && self.may_have_elements && (is_first || task <= self.woken) {
             let count = 1 + usize::from(std::mem::replace(&mut self.has_served, true));
             for next in self.tasks.range(self.woken.max(task) + 1..).take(count) {
                 woken.push(*next);
@@ -119,12 +122,21 @@ impl Waiters {
         }
     }
 
+    /// A task that has found nothing has not been woken meanwhile. The first waiter of a key is woken by every write.
+    pub fn on_parked(&mut self, task: u64, keys: &[Bytes]) {
+        for key in keys.iter().filter(|_| !self.woken.contains(&task)) {
+            let queues = self.by_key.get_mut(key).into_iter().flatten();
+            queues.filter(|queue| queue.tasks.first() == Some(&task)).for_each(|queue| queue.may_have_elements = false);
+        }
+    }
+
     #[inline]
     pub fn touch(&mut self, key: &[u8]) {
         if !self.by_key.is_empty()
-            && let Some([each, kinds @ ..]) = self.by_key.get(key)
+            && let Some([each, kinds @ ..]) = self.by_key.get_mut(key)
         {
             let start = self.woken.len();
+            kinds.iter_mut().for_each(|queue| queue.may_have_elements = true);
             self.woken.extend(each.tasks.iter().chain(kinds.iter().filter_map(|queue| queue.tasks.first())));
             self.woken[start..].sort_unstable();
         }

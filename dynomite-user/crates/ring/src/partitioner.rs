@@ -13,14 +13,16 @@ pub struct Partitioner {
     pub prefixes: Vec<String>,
 }
 
-/// Returns the common beginning of two keys up to its last separator, or else the key with which the other one begins.
+/// Returns the common beginning of two keys up to its last separator, or else their common first word or the key with
+/// which the other one begins.
 /// It suits `hash_prefixes` unless it is empty.
 pub fn common_prefix(one: &[u8], other: &[u8]) -> String {
     const PREFIX_BYTES_MAX: usize = 64;
     const SEPARATORS: &[u8] = b":.-_/|";
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"'*,".contains(&byte);
     let length = one.iter().zip(other).take(PREFIX_BYTES_MAX).take_while(|(a, b)| a == b && is_plain(**a)).count();
-    let whole = if length == one.len().min(other.len()) { length } else { 0 };
+    let ends_word = |key: &[u8]| key.get(length).is_some_and(|byte| SEPARATORS.contains(byte));
+    let whole = if length == one.len().min(other.len()) || ends_word(one) && ends_word(other) { length } else { 0 };
     let end = one[..length].iter().rposition(|byte| SEPARATORS.contains(byte)).map_or(whole, |at| at + 1);
     String::from_utf8_lossy(&one[..end]).into_owned()
 }

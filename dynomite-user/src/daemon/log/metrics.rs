@@ -51,7 +51,10 @@ impl WriterMetrics {
             }
             Observation::Missed { by, writes, why } => {
                 stats.add(Stat::writes_missed, writes.into());
-                self.peers.get(&by).into_iter().for_each(|(_, counts)| counts.add_missed(why, writes.into()));
+                if let Some((_, counts)) = self.peers.get(&by) {
+                    counts.add(PeerStat::missed_writes, writes.into());
+                    counts.add_missed(why, writes.into());
+                }
             }
             Observation::Call { to, requests, took, end } => {
                 let Some((status, counts)) = self.peers.get(&to) else { return };

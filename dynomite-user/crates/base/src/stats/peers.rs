@@ -122,7 +122,6 @@ impl PeerStats {
     }
 
     pub fn add_missed(&self, why: MissedWrite, writes: u64) {
-        self.add(PeerStat::missed_writes, writes);
         add(&self.missed[why as usize], writes);
     }
 

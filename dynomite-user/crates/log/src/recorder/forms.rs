@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn the_table_tells_reads_from_writes() {
         let forms = all();
-        for part in "get=r-- set=0t3 lpop=1-- sort=0s- xgroup=2-- xadd=1~2 rename=d2- select=x--".split(' ') {
+        for part in "get=r-- set=0t3 lpop=1-- sort=0s- xgroup=2-- xadd=1~2 rename=d2- move=x-- select=s--".split(' ') {
             assert!(forms.contains(&format!(" {part}")), "{part}");
         }
     }

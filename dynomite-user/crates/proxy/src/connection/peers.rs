@@ -224,6 +224,7 @@ impl<T: Transport> Peers<T> {
     /// Counts a write that this peer, or else the node's own datastore, has not applied.
     pub(crate) fn count_missed(&self, peer: PeerId, why: MissedWrite) {
         let counts = self.peer(peer).map_or(&self.own_counts, |peer| &peer.counts);
+        counts.bump(PeerStat::missed_writes);
         counts.add_missed(why, 1);
     }
 

@@ -147,8 +147,10 @@ impl Coordinator {
         let first = keys.next().unwrap_or_default();
         match keys.map(|key| common_prefix(first, key)).min_by_key(String::len).unwrap_or_default() {
             _ if self.settings.partitioner.hash == HashKind::RedisCluster => String::new(),
-            prefix if prefix.is_empty() => ", and so does a common prefix in hash_prefixes".to_owned(),
-            prefix => format!(", and so does hash_prefixes: ['{prefix}']"),
+            prefix if prefix.is_empty() => {
+                ", and so does a common prefix in the hash_prefixes of a new cluster".to_owned()
+            }
+            prefix => format!(", and so does hash_prefixes: ['{prefix}'] in a new cluster"),
         }
     }
 }

@@ -462,7 +462,8 @@ mod tests {
     #[test]
     fn unsupported_blocking_commands_are_refused() {
         let mut client = Dialogue::new("a/r1:2147483648 a/r1:4294967295 a/r2:0", ConsistencyLevel::DcOne);
-        let why = "=-ERR Dynomite: Keys of 'blpop' belong to different nodes; a hash_tag keeps them together";
+        let why = "=-ERR Dynomite: Keys of 'blpop' belong to different nodes; a hash_tag keeps them together, \
+                   and so does a common prefix in the hash_prefixes of a new cluster";
         assert_eq!(client.ask("blpop foo bar 0"), why);
         assert!(client.ask("wait 1 0").starts_with("=-ERR Dynomite: 'wait' is not served in a cluster"));
         let mut client = Dialogue::new(TOPOLOGY, ConsistencyLevel::DcOne);

@@ -45,6 +45,11 @@ impl Coordinator {
         }
     }
 
+    /// Another process gets the node's new clients, so the monitors must connect again.
+    pub fn close_monitors(&mut self, effects: &mut impl Effects) {
+        self.monitors.clone().into_iter().for_each(|client| self.close_when_answered(client, effects));
+    }
+
     /// Shows a request that the node has taken, unless its user may not send it.
     #[cold]
     pub(crate) fn show_to_monitors(&self, client: ClientId, request: &Request<'_>, effects: &impl Effects) {

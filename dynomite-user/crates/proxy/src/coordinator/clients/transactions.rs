@@ -379,7 +379,8 @@ mod tests {
             ("flushall", "'flushall' is not served between MULTI and EXEC in a cluster"),
             (
                 "set foo 1",
-                "Keys of a transaction belong to different nodes; a hash_tag keeps them together, or split_transactions \
+                "Keys of a transaction belong to different nodes; a hash_tag keeps them together, and so does a common \
+                 prefix in the hash_prefixes of a new cluster, or split_transactions \
                  divides the transaction",
             ),
         ] {
@@ -448,7 +449,8 @@ mod tests {
         client.answer(0, "+OK");
         assert_eq!(client.ask("WATCH foo"), "at 2: WATCH foo");
         client.answer(1, "+OK");
-        let why = "=-ERR Dynomite: Keys of 'watch' belong to different nodes; a hash_tag keeps them together";
+        let why = "=-ERR Dynomite: Keys of 'watch' belong to different nodes; a hash_tag keeps them together, \
+                   and so does a common prefix in the hash_prefixes of a new cluster";
         assert_eq!(client.ask("WATCH bar"), why);
         let lost = "=-EXECABORT Transaction discarded because of: WATCH was refused, or its connection was lost";
         assert_eq!(["MULTI", "EXEC"].map(|line| client.ask(line)), ["=+OK", lost]);
