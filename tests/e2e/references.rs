@@ -120,10 +120,10 @@ fn the_metrics_reference_is_fresh() {
 fn the_manual_lists_every_refused_command() {
     use dynomite_protocol::Routing;
     let page = include_str!("../../docs/commands.md");
-    let table: Vec<&str> =
-        page.split("\n## ").find(|part| part.starts_with("Refused commands")).unwrap().lines().collect();
-    let cells = table.iter().filter_map(|line| line.strip_prefix("| ")?.split(" |").next()).skip(1);
-    let mut listed: Vec<String> = cells.flat_map(|cell| cell.split(", ")).map(str::to_lowercase).collect();
+    let section = page.split("\n## ").find(|part| part.starts_with("Refused commands")).unwrap();
+    let items = section.split("\n- ").skip(1).map(|item| item.split(':').next().unwrap().replace("\n  ", " "));
+    let mut listed: Vec<String> =
+        items.flat_map(|item| item.split(", ").map(str::to_lowercase).collect::<Vec<_>>()).collect();
     let refused =
         dynomite_protocol::resp::commands::COMMANDS.iter().filter(|row| matches!(row.routing, Routing::Refused(_)));
     let mut refused: Vec<&str> = refused.map(|row| row.name).collect();

@@ -82,7 +82,7 @@ fn survives(command: impl Fn() -> Option<Command>, script: &str) {
             false => cluster.members[used].node.process().signal(Signal::SIGTERM),
         }
         // A client that does not listen for events stays until the drained node closes its connection.
-        if !is_killed && script.ends_with(".py") {
+        if !is_killed && script.starts_with("redis_py") {
             until("the node drains", || !cluster.members[used].node.get("/readyz").starts_with("OK"));
             cluster.members[used].node.process().signal(Signal::SIGTERM);
         }

@@ -1,4 +1,4 @@
-//! What the clients of a cluster with the log do to each other: blocked clients, pops, WAIT, consumers, and keys of different owners.
+//! Several clients of a cluster with the log: blocked clients, pops, WAIT, consumers, and keys of different owners.
 
 use std::time::{Duration, Instant};
 

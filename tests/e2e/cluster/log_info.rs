@@ -33,6 +33,12 @@ fn info_counts_the_hits_and_the_clients_of_the_node() {
         client.ask("RPUSH list e");
         waiter.reply();
         assert_eq!(info(&mut client, "blocked_clients"), 0);
+
+        assert_eq!(client.ask("CLIENT PAUSE 60000 WRITE"), Value::ok());
+        waiter.send(&words("SET k v"));
+        until("a paused client counts as blocked", || info(&mut client, "blocked_clients") == 1);
+        assert_eq!([client.ask("CLIENT UNPAUSE"), waiter.reply()], [Value::ok(), Value::ok()]);
+        assert_eq!(info(&mut client, "blocked_clients"), 0);
     }
 }
 

@@ -16,7 +16,7 @@ pub struct Script {
     pub is_loaded: bool,
 }
 
-/// What a copy of the texts lacks.
+/// The changes that a copy of the texts lacks.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ScriptChanges {
     /// The copy must be emptied first.

@@ -1,9 +1,16 @@
 -- The same for a function library. While it is loaded only `redis` and the methods of strings exist, so the rest happens at
 -- the first call. `recorder.rs` declares the names that the library's text has.
-local function dyno_wrap(callback)
+local function dyno_wrap(callback, is_named)
   -- Only this method tells a function from other values. Its error has the name of the field.
-  local checks = {['callback argument given to redis.register_function must be a function'] = ('').dump}
-  checks['callback argument given to redis.register_function must be a function'](callback)
+  local checks = {
+    ['second argument to redis.register_function must be a function'] = ('').dump,
+    ['callback argument given to redis.register_function must be a function'] = ('').dump,
+  }
+  if is_named then
+    checks['callback argument given to redis.register_function must be a function'](callback)
+  else
+    checks['second argument to redis.register_function must be a function'](callback)
+  end
   return function(keys, arguments)
     if not getmetatable(dyno_redis) then
       dyno_redis.register_function = nil
@@ -19,7 +26,7 @@ dyno_redis.register_function = function(...)
   local named = not callback and first and first.callback
   if not named then return redis.register_function(...) end
   -- The library may use its table again.
-  first.callback = dyno_wrap(named)
+  first.callback = dyno_wrap(named, true)
   redis.register_function(first)
   first.callback = named
 end

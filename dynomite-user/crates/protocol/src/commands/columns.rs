@@ -142,6 +142,8 @@ pub enum Handler {
     Unblock,
     /// The session refuses a client.
     Peer(PeerCall),
+    /// Another node's request for the texts of scripts. The session refuses a client.
+    Scripts,
     /// Another node's request for a database other than the first: see `Database::for_peer`.
     Select,
 }
@@ -150,7 +152,6 @@ pub enum Handler {
 pub enum PeerCall {
     Hints,
     Log,
-    Scripts,
     Transfer,
     WritePause,
 }

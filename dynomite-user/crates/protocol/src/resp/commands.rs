@@ -410,7 +410,7 @@ pub(super) const ROWS: &[Command] = &[
     node("dyno_config:conn_consistency", 2),
     node("dyno_hints", -5).handler(Handler::Peer(PeerCall::Hints)),
     node("dyno_log", 4).handler(Handler::Peer(PeerCall::Log)),
-    node("dyno_scripts", -2).handler(Handler::Peer(PeerCall::Scripts)),
+    node("dyno_scripts", -2).handler(Handler::Scripts),
     node("dyno_select", 3).handler(Handler::Select),
     node("dyno_transfer", -3).handler(Handler::Peer(PeerCall::Transfer)),
     node("dyno_write_pause", -7).handler(Handler::Peer(PeerCall::WritePause)),

@@ -270,7 +270,7 @@ impl Session {
             "acl help" => introspection::help("acl", out),
             name if name.starts_with("acl ") => acl::answer::answer(request, facts.users, version, out),
             "dyno_config:conn_consistency" => return SessionResult::Level(argument(1)),
-            name if matches!(request.command.handler, Handler::Peer(_) | Handler::Select) => {
+            name if matches!(request.command.handler, Handler::Peer(_) | Handler::Scripts | Handler::Select) => {
                 encode::error(&format!("ERR '{name}' is a command between nodes"), out);
             }
             "client id" => encode::integer(self.id as i64, out),

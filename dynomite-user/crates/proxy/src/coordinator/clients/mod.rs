@@ -114,6 +114,12 @@ impl ClientState {
         self.activity.set_blocked(true);
     }
 
+    /// As in Redis, a client counts as blocked during CLIENT PAUSE.
+    pub(crate) fn pause(&mut self, is_by_operator: bool) {
+        self.phase = ClientPhase::Paused;
+        self.activity.set_blocked(is_by_operator);
+    }
+
     #[inline]
     pub(crate) fn read_on(&mut self) {
         self.phase = ClientPhase::Reading;

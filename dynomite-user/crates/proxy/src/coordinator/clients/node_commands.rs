@@ -74,7 +74,7 @@ impl Coordinator {
                 self.buffers.keep(reply);
                 return Admission::Accepted;
             }
-            Handler::Session | Handler::Unblock | Handler::Peer(_) | Handler::Select => {}
+            Handler::Session | Handler::Unblock | Handler::Peer(_) | Handler::Scripts | Handler::Select => {}
         }
         let has_password = Session::has_password(request);
         if has_password && !self.control.accounts.failed_logins().may_try(&effects.addresses(client).0, now) {

@@ -55,6 +55,7 @@ impl Coordinator {
                 }
                 return self.on_peer_call(client, request, call, now, effects);
             }
+            Handler::Scripts => return self.answer_with_scripts(client, request, effects),
             Handler::Select => return self.on_peer_select(client, request, origin, now, effects),
             Handler::Unblock => return self.unblock_delegated(client, request, now, effects),
             _ => {}

@@ -32,7 +32,7 @@ impl Coordinator {
         // A request of a peer is part of one that is in progress there.
         let state = client_mut(&mut self.clients, client).filter(|state| state.requester == Requester::Client);
         let Some(state) = state else { return false };
-        state.phase = ClientPhase::Paused;
+        state.pause(of_clients.is_some());
         if self.paused_until.replace(until).is_none() {
             self.pause_version = self.control.replication.write_pause.version();
         }

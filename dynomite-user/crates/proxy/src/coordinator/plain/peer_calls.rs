@@ -34,10 +34,6 @@ impl Coordinator {
                 encode::bulk(done.err().unwrap_or_default().as_bytes(), &mut reply);
                 Ok(())
             }),
-            PeerCall::Scripts => {
-                self.write_scripts(request, &mut reply);
-                Some(Ok(()))
-            }
             PeerCall::WritePause => PauseCall::parse(arguments).map(|(call, step)| {
                 client_mut(&mut self.clients, client).into_iter().for_each(|state| state.pause = Some(call.id));
                 encode::status(&shared.pause_writes(&call, step, now).text(), &mut reply);

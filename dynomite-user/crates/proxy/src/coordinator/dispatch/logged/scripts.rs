@@ -87,11 +87,13 @@ impl Coordinator {
     }
 
     /// Answers another node's `DYNO_SCRIPTS`.
-    pub(crate) fn write_scripts(&self, request: &Request<'_>, reply: &mut Vec<u8>) {
-        encode::array_head(request.args as usize - 1, reply);
+    pub(crate) fn answer_with_scripts(&mut self, peer: ClientId, request: &Request<'_>, effects: &mut impl Effects) {
+        let mut reply = Vec::new();
+        encode::array_head(request.args as usize - 1, &mut reply);
         for digest in request.arguments().skip(1) {
-            encode::bulk(self.control.requests.scripts().get(digest).as_deref().unwrap_or_default(), reply);
+            encode::bulk(self.control.requests.scripts().get(digest).as_deref().unwrap_or_default(), &mut reply);
         }
+        self.answer(peer, &reply, effects);
     }
 
     pub(super) fn answer_script_exists(&mut self, client: ClientId, request: &Request<'_>, effects: &mut impl Effects) {
