@@ -11,6 +11,7 @@
 //! | a link of the scope is dead, and a fault elsewhere may take away its relay | the same |
 //! | the client's node stops or is paused | meanwhile, or in the next second |
 //! | a datastore of the scope lags | the same |
+//! | a datastore of the scope hangs with a client's script, whose time limit may not be over | the same |
 //! | the client's node reaches no sound replica, or at a quorum level no sound majority | the same |
 //! | more than one link of the scope is dead, or one while a node is broken | the same |
 //! | the ring changes while a node of the scope is broken, or changes twice | the same |
@@ -22,11 +23,11 @@
 //! of their datastores may have writes that no log has, and then all other replicas are rebuilt from it. A change of the ring ends
 //! when all nodes are ready.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::faults::lags;
 use crate::model::Level;
-use crate::world::World;
+use crate::world::{Node, World};
 
 /// A killed leader is replaced within the first time, and a silent one within the second.
 const KILL_NOTICED: u64 = 500;
@@ -38,6 +39,8 @@ const REBUILD: u64 = 2000;
 const REBUILDS: u64 = 5000;
 /// A request waits for up to a second for a leader, and then still has to be executed.
 const SLOW: u64 = 1300;
+/// The time limit of a script at `dc_each_safe_quorum`, which is the longest one.
+const SCRIPT: u64 = 8000;
 
 /// A request that has got its reply.
 #[derive(Clone, Debug)]
@@ -94,6 +97,15 @@ pub struct Timeline {
     has_settled: bool,
     /// The nodes that have reached no other log since the cluster has last settled.
     alone: u64,
+    /// Since when the datastores of these nodes hang with a script.
+    scripts_since: BTreeMap<usize, u64>,
+}
+
+/// A node cannot tell such a datastore from one that runs the script. A batch with scripts reads their records at its end.
+fn hangs_with_script(node: &Node, now: u64) -> bool {
+    const RECORDS: &[u8] = b":recording\r\n";
+    let has_script = |batch: &Vec<u8>| batch.windows(RECORDS.len()).rev().take(4096).any(|word| word == RECORDS);
+    node.datastore_paused_until > now && node.to_datastore.iter().any(has_script)
 }
 
 fn nodes_of(bits: u64) -> impl Iterator<Item = usize> {
@@ -156,6 +168,7 @@ impl Timeline {
             faulty_at: 0,
             has_settled: false,
             alone: 0,
+            scripts_since: BTreeMap::new(),
         }
     }
 
@@ -215,7 +228,10 @@ impl Timeline {
             health.silent |=
                 u64::from(node.paused_until > world.now || node.is_stopping || node.place.is_removed) << at;
             health.sick |= u64::from(is_sick) << at;
-            health.slow |= u64::from(lags(node, world.now)) << at;
+            let script_since = self.scripts_since.remove(&at).unwrap_or(world.now);
+            let has_script = hangs_with_script(node, world.now);
+            self.scripts_since.extend(has_script.then_some((at, script_since)));
+            health.slow |= u64::from(lags(node, world.now) || has_script && world.now - script_since < SCRIPT) << at;
         }
         health.silent &= !health.down;
         if health.down | health.silent | health.sick | health.slow | self.struck != 0 || !world.cuts.is_empty() {
