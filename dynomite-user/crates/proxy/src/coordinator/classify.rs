@@ -132,30 +132,26 @@ impl Coordinator {
 
     /// Returns the error for a request whose keys have different owners.
     pub(crate) fn unsplittable(&self, request: &Request<'_>) -> String {
-        let advice = self.advise_prefix(request.keys());
+        let advice = self.advice_for(request.keys());
         match request.command.script {
-            ScriptUse::Text | ScriptUse::Digest => format!("{}; {TAG_ADVICE}{advice}", Fault::KeysSpanNodes.text()),
-            _ => format!(
-                "Dynomite: Keys of '{}' belong to different nodes; {TAG_ADVICE}{advice}",
-                request.command.full_name()
-            ),
+            ScriptUse::Text | ScriptUse::Digest => format!("{}; {advice}", Fault::KeysSpanNodes.text()),
+            _ => format!("Dynomite: Keys of '{}' belong to different nodes; {advice}", request.command.full_name()),
         }
     }
 
-    /// Returns the text that follows `TAG_ADVICE` for these keys.
-    pub(crate) fn advise_prefix<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> String {
+    /// Returns the part of an error that says what would keep these keys together.
+    pub(crate) fn advice_for<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> String {
+        const TAG: &str = "a hash_tag keeps them together";
         let first = keys.next().unwrap_or_default();
         match keys.map(|key| common_prefix(first, key)).min_by_key(String::len).unwrap_or_default() {
-            _ if self.settings.partitioner.hash == HashKind::RedisCluster => String::new(),
+            _ if self.settings.partitioner.hash == HashKind::RedisCluster => TAG.to_owned(),
             prefix if prefix.is_empty() => {
-                ", and so does a common prefix in the hash_prefixes of a new cluster".to_owned()
+                format!("{TAG}, and so does a common prefix in the hash_prefixes of a new cluster")
             }
-            prefix => format!(", and so does hash_prefixes: ['{prefix}'] in a new cluster"),
+            prefix => format!("{TAG}, and so does hash_prefixes: ['{prefix}'] in a new cluster"),
         }
     }
 }
-
-pub(crate) const TAG_ADVICE: &str = "a hash_tag keeps them together";
 
 #[cfg(test)]
 mod tests {

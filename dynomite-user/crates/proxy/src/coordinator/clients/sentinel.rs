@@ -62,13 +62,13 @@ impl Coordinator {
         let (version, names, mut reply) = (state.session.version(), &self.settings.sentinel_names, Vec::new());
         let name = names.iter().find(|name| Some(name.as_bytes()) == request.argument(2));
         let (others, master) = (self.other_nodes(client, effects), self.master(client, effects));
-        let shown = Shown { client, version, others: others.len() };
+        let node = master.unwrap_or(PeerId::SELF);
+        let shown = Shown { client, version, master: node, others: others.len() };
         let mut list = |nodes: &[(PeerId, &str, &str)]| {
             encode::array_head(nodes.len(), &mut reply);
             nodes.iter().for_each(|node| self.describe_node(*node, &shown, effects, &mut reply));
         };
-        let (command, node) = (request.command.name.trim_start_matches("sentinel "), master.unwrap_or(PeerId::SELF));
-        match (command, name) {
+        match (request.command.name.trim_start_matches("sentinel "), name) {
             ("help", _) => {
                 encode::array_head(HELP.len(), &mut reply);
                 HELP.iter().for_each(|line| encode::status(line, &mut reply));
@@ -153,8 +153,7 @@ impl Coordinator {
                 ("quorum", "1".to_owned()),
             ]),
             "slave" => {
-                let master = self.master(shown.client, effects).unwrap_or(PeerId::SELF);
-                let Endpoint { host, port } = self.endpoint(shown.client, master, effects);
+                let Endpoint { host, port } = self.endpoint(shown.client, shown.master, effects);
                 fields.extend([
                     ("role-reported", role.to_owned()),
                     ("master-link-status", if is_up { "ok" } else { "err" }.to_owned()),
@@ -232,6 +231,7 @@ impl Coordinator {
 struct Shown {
     client: ClientId,
     version: Version,
+    master: PeerId,
     /// The number of other nodes in the datacenter.
     others: usize,
 }

@@ -14,7 +14,6 @@ use dynomite_protocol::{Expect, Fault, Kind, Reply, Request, Routing, Stateful, 
 use dynomite_ring::{ConsistencyLevel, PeerId, Reach, Token, snitch, together};
 use smallvec::SmallVec;
 
-use crate::coordinator::classify::TAG_ADVICE;
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::clients::private::{Private, UNWATCH};
 use crate::coordinator::effects::{Ask, ClientId, Effects, Outgoing};
@@ -88,10 +87,8 @@ impl Coordinator {
             let mut named: Vec<Vec<u8>> = Vec::new();
             transaction::each(transaction.frames(), |earlier| named.extend(earlier.keys().map(<[u8]>::to_vec)));
             named.extend(state.logged.guards.iter().filter(|_| watched.is_some()).map(|guard| guard.key().to_vec()));
-            let advice = self.advise_prefix(named.iter().map(Vec::as_slice).chain(request.keys()));
-            return Some(format!(
-                "Dynomite: Keys of a transaction belong to different nodes; {TAG_ADVICE}{advice}{remedy}"
-            ));
+            let advice = self.advice_for(named.iter().map(Vec::as_slice).chain(request.keys()));
+            return Some(format!("Dynomite: Keys of a transaction belong to different nodes; {advice}{remedy}"));
         }
         transaction.is_split = true;
         (is_split(&mut keys.into_iter()) && !split::is_splittable(request.command)).then(|| self.unsplittable(request))

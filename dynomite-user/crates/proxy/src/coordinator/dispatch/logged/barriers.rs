@@ -8,8 +8,15 @@ use dynomite_ring::{ConsistencyLevel, PeerId};
 
 use super::{Prepared, new_run};
 use crate::coordinator::clients::{ClientState, client_mut};
+use crate::coordinator::dispatch::lanes::Run;
 use crate::coordinator::run::{ReplyTo, ReplyTransform, Work};
 use crate::coordinator::{ClientId, Coordinator};
+
+fn as_barrier(mut run: Run, barrier: Barrier) -> Run {
+    (run.call.barrier, run.is_closed) = (Some(barrier), true);
+    encode::command(&[b"PING"], &mut run.frames);
+    run
+}
 
 impl ClientState {
     /// Returns true if a request may use this node's datastore before that has an acknowledged write of this client.
@@ -37,9 +44,7 @@ impl Coordinator {
     ) {
         let tokens =
             self.topology.owned_tokens(true).remove(&barrier.peer).unwrap_or_else(|| self.tokens_of_shard(None));
-        let mut run = new_run(client, &tokens, Level::Quorum, self.datastore_timeout(), now);
-        (run.call.barrier, run.is_closed) = (Some(barrier), true);
-        encode::command(&[b"PING"], &mut run.frames);
+        let run = as_barrier(new_run(client, &tokens, Level::Quorum, self.datastore_timeout(), now), barrier);
         // The id is that of no session. A call of the client's own would let its next writes overtake the read.
         let id = u64::MAX - 1 - u64::from(client.0);
         self.submit(Prepared { id, run }, (reply_to, Work::Logged, ReplyTransform::AsIs), now);
@@ -54,9 +59,8 @@ impl Coordinator {
             return;
         }
         state.logged.is_unapplied = false;
-        let mut run = new_run(client, &tokens.unwrap_or_else(dynomite_ring::TokenSet::all), Level::One, timeout, now);
-        (run.call.barrier, run.is_closed) = (Some(Barrier { peer: PeerId::SELF, is_patient: false }), true);
-        encode::command(&[b"PING"], &mut run.frames);
+        let run = new_run(client, &tokens.unwrap_or_else(dynomite_ring::TokenSet::all), Level::One, timeout, now);
+        let run = as_barrier(run, Barrier { peer: PeerId::SELF, is_patient: false });
         let (id, reply_to) = (state.session.id(), ReplyTo::Client(state.reply_queue.take_silent(client)));
         self.submit(Prepared { id, run }, (reply_to, Work::Logged, ReplyTransform::AsIs), now);
     }
