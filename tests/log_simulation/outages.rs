@@ -4,7 +4,7 @@ use dynomite_log::Counts;
 use dynomite_log::rules::{Rule, WITHOUT};
 use dynomite_tests::resp::words;
 
-use crate::histories::with_and_without;
+use crate::histories::{QUORUM, status, with_and_without};
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
@@ -221,6 +221,29 @@ fn the_keys_of_an_outage_cross_a_slow_link_once() {
         let (sent, needed) = (sent(&world) - before, (keys_written * bytes) as u64);
         assert!(sent < needed * 3 / 2, "{sent} bytes for {needed}");
     }
+}
+
+#[test]
+fn a_leader_that_is_flushed_while_it_copies_the_keys_of_an_outage_resets_no_counter() {
+    let mut world = start(&[3, 3], SMALL_DISK);
+    assert_eq!(ask(&mut world, 0, 0, "SET n 100"), "+OK\r\n");
+    world.run(1500);
+    cut(&mut world, 3);
+    for key in 0..400 {
+        world.send(3, 3, &words(&format!("SET {key} {}", "x".repeat(5000))));
+        world.run(20);
+        assert_eq!(replies(&mut world, 3), "+OK\r\n");
+    }
+    world.nodes[3..].iter_mut().for_each(|node| node.bandwidth = Some(250_000));
+    world.cuts.clear();
+    world.run(4000);
+    let leader = (0..3).find(|at| status(&world, *at).shards_led == 1).unwrap();
+    assert!(status(&world, leader).keys_stale > 0);
+    world.flush_datastore(leader, Some(0));
+    world.send(leader, 7, &[words(QUORUM), words("INCR n")].concat());
+    world.run(30_000);
+    assert_eq!(replies(&mut world, 7), "+OK\r\n:101\r\n");
+    assert_eq!([0, 1, 2, 3, 4, 5].map(|at| count_keys(&mut world, at)), [401; 6]);
 }
 
 #[test]

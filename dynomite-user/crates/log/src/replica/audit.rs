@@ -216,7 +216,8 @@ impl Audit {
         (state.before, state.checks_at) = (own.now, [now + pause, now + pause.max(PAUSE)]);
     }
 
-    fn begin_check_if_due(&mut self, view: &View) {
+    /// `has_stale_keys`: the counts differ for a known reason, so only a flush is a sign of a loss.
+    fn begin_check_if_due(&mut self, has_stale_keys: bool, view: &View) {
         let (Some(counts), Some(evicted)) = (&self.counts, self.evicted) else { return };
         if let Some(check) = self.check.as_mut().filter(|check| check.follows_flush) {
             check.own.is_new = self.flushes.is_urgent();
@@ -230,7 +231,8 @@ impl Audit {
             let own = ClassState::default().own_count(counts.of(class), evicted, self.flushes.is_urgent());
             self.check = Some(Check { follows_flush: true, ..Check::new(class, own, vec![witness], view.now) });
         }
-        if self.check.is_some() {
+        self.check.take_if(|check| has_stale_keys && !check.follows_flush);
+        if self.check.is_some() || has_stale_keys {
             return;
         }
         let reports = || view.others().filter_map(|member| view.peers.last_report(member.id));
@@ -271,8 +273,7 @@ impl Audit {
 impl Replica {
     /// Returns true if a lack of keys would be a fault.
     pub(super) fn is_audited(&self, view: &View) -> bool {
-        let may_lack_keys = self.audit.evicted.is_none() || self.dirty.stale().wants_any();
-        let is_complete = self.phase.is_whole() && view.members.is_owner(view.id) && !may_lack_keys;
+        let is_complete = self.phase.is_whole() && view.members.is_owner(view.id) && self.audit.evicted.is_some();
         self.audit.counts.is_some() && is_complete && view.version >= Version::HISTORIES && Rule::Audit.holds()
     }
 
@@ -297,7 +298,7 @@ impl Replica {
         if was_blocking || cx.now < self.audit.new_until && cx.sources().next().is_none() {
             self.audit.new_until = cx.now + NEW_FOR;
         }
-        self.audit.begin_check_if_due(cx);
+        self.audit.begin_check_if_due(self.dirty.stale().wants_any(), cx);
         match &mut self.audit.check {
             Some(Check { step: step @ Step::Due, witnesses, at, class, cursor, .. }) => {
                 let id = cx.random.u64(..);
@@ -361,7 +362,7 @@ impl Replica {
         if !self.is_audited(cx) {
             self.audit.check = None;
         } else if info_at.is_some() || has_met_flush {
-            self.audit.begin_check_if_due(cx);
+            self.audit.begin_check_if_due(self.dirty.stale().wants_any(), cx);
         }
         if let Some(sample) = sample {
             let own: Vec<Option<i64>> = sample.keys.iter().map(|_| integer(replies.take_one())).collect();

@@ -119,6 +119,6 @@ impl Replica {
 
     /// Returns true if all replicas must agree on whether the key exists.
     pub(super) fn is_comparable(&self, key: &[u8], changed: &HashSet<Bytes>, view: &View) -> bool {
-        view.holds(key) && view.is_in_range(key) && !changed.contains(key) && self.dirty.get(key).is_none()
+        view.holds(key) && view.is_in_range(key) && !changed.contains(key) && self.dirty.trouble(key).is_none()
     }
 }
