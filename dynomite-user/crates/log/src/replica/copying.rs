@@ -189,9 +189,12 @@ impl Replica {
         }
         copying.answers.retain(|(_, _, at)| cx.now.since(*at) < ANSWER_TIMEOUT);
         // No client waits for the keys of a long outage, and the replicas nearby lack them, too.
-        let is_awaited = self.dirty.stale().is_empty() || self.dirty.has_tainted();
+        let is_awaited = || {
+            let may_be_evicted = || self.dirty.iter().any(|(_, dirty)| dirty.may_be_evicted());
+            self.dirty.stale().is_empty() || self.dirty.has_tainted() || may_be_evicted()
+        };
         let is_slow = |one: Question| {
-            is_awaited && !cx.is_near(one.to) && one.received.0 == 0 && cx.now.since(one.sent_at) >= FAR_PATIENCE
+            !cx.is_near(one.to) && one.received.0 == 0 && cx.now.since(one.sent_at) >= FAR_PATIENCE && is_awaited()
         };
         let gives_way =
             |one: Question| self.phase.is_whole() && (!cx.peers.follows_log(one.to, cx.now) || is_slow(one));
