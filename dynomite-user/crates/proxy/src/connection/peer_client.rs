@@ -23,6 +23,11 @@ use crate::coordinator::clients::series_replies::Collected;
 /// The reply to the greeting is invalid in this node's protocol.
 const OTHER_PROTOCOL: &str = "it does not speak this node's protocol (its data_store differs, or it is not Dynomite)";
 
+/// Returns true if an attempt to connect has reached a running peer, and has failed in the TLS handshake.
+fn is_of_tls(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+}
+
 impl<H: Host> Worker<H> {
     pub(super) fn on_peer(&mut self, index: usize, event: Readiness) {
         let Some(link) = self.io.peers.links.get_mut(index) else { return };
@@ -207,15 +212,20 @@ impl<H: Host> Worker<H> {
     /// The connection could not be established.
     fn peer_unreachable(&mut self, index: usize) {
         let failure = self.io.peers.links.get_mut(index).and_then(|link| link.link.take_failure());
-        self.lose_peer(index, Stat::peer_err, failure.as_ref().map(|error| error as &dyn Display));
+        let reason = failure.as_ref().map(|error| error as &dyn Display);
+        self.end_link(index, Stat::peer_err, reason, failure.as_ref().is_some_and(is_of_tls));
     }
 
     /// Fails every request on the link, which is connected again later. `reason` is the text for the log.
     pub(super) fn lose_peer(&mut self, index: usize, why: Stat, reason: Option<&dyn Display>) {
+        self.end_link(index, why, reason, false);
+    }
+
+    fn end_link(&mut self, index: usize, why: Stat, reason: Option<&dyn Display>, has_failed_in_tls: bool) {
         let Some(link) = self.io.peers.links.get_mut(index) else { return };
         let is_refused = link.handshake == HandshakeStage::Refused;
         let reason = if is_refused { Some(&"its handshake is refused" as &dyn Display) } else { reason };
-        let is_rejection = !link.is_up() && !is_refused && link.link.connected().is_some();
+        let is_rejection = has_failed_in_tls || !link.is_up() && !is_refused && link.link.connected().is_some();
         let end = if why == Stat::peer_eof { link.end_of_closed() } else { LinkEnd::Failed };
         let lost = link.lose(end, &self.io.peers.peer_registry, &self.io.registry, self.io.now, &self.stats);
         match (end, reason) {
@@ -271,8 +281,7 @@ impl<H: Host> Worker<H> {
                 self.lose_peer(index, Stat::peer_err, Some(&"it does not answer"));
             } else {
                 if let Some(error) = link.link.take_failure() {
-                    let is_of_tls = matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof);
-                    link.report_failure(&error, is_of_tls, now);
+                    link.report_failure(&error, is_of_tls(&error), now);
                 }
                 let (peers, mut out) = self.io.peers();
                 peers.keep_connected(index, &mut out);
