@@ -49,7 +49,7 @@ data:
       gos_interval: 5000
       fill_empty_datastore: true
       drain_seconds: 10
-      hints_directory: /var/lib/dynomite
+      state_directory: /var/lib/dynomite
   dynomite-1.yml: |
     dyn_o_mite:
       datacenter: dc1
@@ -65,7 +65,7 @@ data:
       gos_interval: 5000
       fill_empty_datastore: true
       drain_seconds: 10
-      hints_directory: /var/lib/dynomite
+      state_directory: /var/lib/dynomite
   dynomite-2.yml: |
     dyn_o_mite:
       datacenter: dc1
@@ -81,7 +81,7 @@ data:
       gos_interval: 5000
       fill_empty_datastore: true
       drain_seconds: 10
-      hints_directory: /var/lib/dynomite
+      state_directory: /var/lib/dynomite
 ---
 apiVersion: apps/v1
 kind: StatefulSet

@@ -106,7 +106,9 @@ dyn_o_mite:
   # starts with ${ and ends with }, and has no tag !literal.
   # requirepass: secret
 
-  # A file of at most 64 KiB whose only line is requirepass.
+  # A file of at most 64 KiB whose first line is requirepass. A second line `next: PASSWORD` adds a password
+  # for a rotation. If the file changes and keeps one of its passwords, the node gives the new ones to its
+  # datastore and its clients within two seconds: see docs/security.md.
   # requirepass_file: /etc/dynomite/password
 
   # The users of this node's clients, as in Redis' ACL file: see docs/security.md. A # at the start of a line
@@ -179,10 +181,13 @@ dyn_o_mite:
   # true or false
   fill_empty_datastore: false
 
-  # A node without saved state starts only when `dynomite admin check` passes at this host, or host:port of
-  # stats_listen. So new nodes join one at a time. The check never passes if that host started with this node
-  # in its dyn_seeds.
+  # A node that the cluster does not know yet starts only when `dynomite admin check` passes at this host, or host:port
+  # of stats_listen. So new nodes join one at a time.
   # join_after: node2.example.com
+
+  # A node that the cluster does not know yet waits until the member at this host, or host:port of dyn_listen,
+  # is down, and then takes its tokens. The option needs enable_gossip and state_directory.
+  # replaces: node3.example.com
 
   # How long a joining memcached gets copies of the items that clients read, before it serves reads.
   # 1 to 86400
@@ -205,8 +210,9 @@ dyn_o_mite:
 
   # Where the node saves its log or hints, the members, their tokens and the cluster identity. Hints are saved
   # within a second. If unset, the node uses systemd's StateDirectory=, or else only memory: a stopping node
-  # then passes its hints to a peer, and a killed node loses them.
-  # hints_directory: /var/lib/dynomite
+  # then passes its hints to a peer, and a killed node loses them. hints_directory is another name for this
+  # option.
+  # state_directory: /var/lib/dynomite
 
   # The memory for hints, which name the keys whose writes a replica has missed. Beyond it, that replica is
   # rebuilt. 0: no hints.

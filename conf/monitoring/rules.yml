@@ -36,12 +36,24 @@ groups:
       summary: "{{ $labels.instance }} cannot connect to its datastore"
       runbook_url: docs/monitoring.md#dynomitedatastoreaway
   - alert: DynomiteDatastoreSlow
-    expr: rate(dynomite_datastore_timeouts_total[5m]) > 0 or dynomite_datastore_silent > 0
+    # A percentile misses a datastore that stalls, because its clients send few requests meanwhile.
+    expr: |
+      rate(dynomite_datastore_timeouts_total[5m]) > 0 or dynomite_datastore_silent > 0
+        or rate(dynomite_datastore_slow_seconds_total[2m]) > 0.5
     for: 2m
     labels: {severity: warning}
     annotations:
       summary: "The datastore of {{ $labels.instance }} does not answer in time"
       runbook_url: docs/monitoring.md#dynomitedatastoreslow
+  - alert: DynomiteDatastoreMemory
+    expr: |
+      dynomite_datastore_memory_bytes / (dynomite_datastore_memory_max_bytes > 0) > 0.85
+        unless dynomite_datastore_evicts == 1
+    for: 2m
+    labels: {severity: warning}
+    annotations:
+      summary: "The datastore of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its maxmemory"
+      runbook_url: docs/monitoring.md#dynomitedatastorememory
   - alert: DynomitePeerUnreachable
     expr: dynomite_peers_reachable == 0
     for: 1m
@@ -64,8 +76,8 @@ groups:
       summary: "{{ $labels.peer }} misses writes that {{ $labels.instance }} sent to all replicas"
       runbook_url: docs/monitoring.md#dynomitewritesmissed
   - alert: DynomiteReplicaBehind
-    expr: max by (peer) (dynomite_hints_oldest_seconds) > 600
-    for: 5m
+    expr: max by (peer) (dynomite_log_lag_seconds or dynomite_hints_oldest_seconds) > 30
+    for: 1m
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.peer }} has been behind the other replicas for {{ $value | humanizeDuration }}"
@@ -77,6 +89,27 @@ groups:
     annotations:
       summary: "The log of {{ $labels.instance }} is not ready, has no leader, or is full"
       runbook_url: docs/monitoring.md#dynomitelogstalled
+  - alert: DynomiteLogFilling
+    expr: dynomite_log_backlog_ratio > 0.5 or dynomite_log_reduced_ratio > 0.5
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: "The log of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its room for a replica that is behind"
+      runbook_url: docs/monitoring.md#dynomitelogfilling
+  - alert: DynomiteLogOverflowed
+    expr: dynomite_log_overflowed == 1
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: "The log of {{ $labels.instance }} has dropped entries that a replica lacks"
+      runbook_url: docs/monitoring.md#dynomitelogoverflowed
+  - alert: DynomiteKeysInDoubt
+    expr: dynomite_log_keys_in_doubt > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} has {{ $value }} keys that wait for a copy from another replica"
+      runbook_url: docs/monitoring.md#dynomitekeysindoubt
   - alert: DynomiteWritesLost
     expr: dynomite_log_lost_entries > 0
     labels: {severity: critical}
@@ -90,6 +123,19 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} has changed to plain replication"
       runbook_url: docs/monitoring.md#dynomitelogleft
+  - alert: DynomiteCheckFails
+    expr: max by (node) (dynomite_check_findings{level="problem"}) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "dynomite admin check finds a problem with {{ $labels.node }}"
+      runbook_url: docs/monitoring.md#dynomitecheckfails
+  - alert: DynomiteCertificateExpires
+    expr: dynomite_certificates_expiry_timestamp_seconds - time() < 30 * 86400
+    labels: {severity: warning}
+    annotations:
+      summary: "The {{ $labels.file }} in {{ $labels.option }} of {{ $labels.instance }} expires within 30 days, or has expired"
+      runbook_url: docs/monitoring.md#dynomitecertificateexpires
   - alert: DynomiteOverloaded
     # Requests that are refused because the datastore is down are no overload.
     expr: |

@@ -122,7 +122,7 @@ tests:
       exp_annotations:
         summary: b:8101 misses writes that a sent to all replicas
         runbook_url: docs/monitoring.md#dynomitewritesmissed
-  - {eval_time: 10m, alertname: DynomiteReplicaBehind, exp_alerts: []}
+  - {eval_time: 1m, alertname: DynomiteReplicaBehind, exp_alerts: []}
   - eval_time: 20m
     alertname: DynomiteReplicaBehind
     exp_alerts:
@@ -203,3 +203,19 @@ tests:
       exp_annotations:
         summary: The log of b is not ready, has no leader, or is full
         runbook_url: docs/monitoring.md#dynomitelogstalled
+
+# A replica that stops at the start is reported within two minutes.
+- interval: 15s
+  input_series:
+  - series: 'dynomite_log_lag_seconds{instance="a",peer="b:8101"}'
+    values: '0+15x20'
+  - series: 'dynomite_log_lag_seconds{instance="a",peer="c:8101"}'
+    values: '1x20'
+  alert_rule_test:
+  - eval_time: 2m
+    alertname: DynomiteReplicaBehind
+    exp_alerts:
+    - exp_labels: {severity: warning, peer: "b:8101"}
+      exp_annotations:
+        summary: b:8101 has been behind the other replicas for 2m 0s
+        runbook_url: docs/monitoring.md#dynomitereplicabehind

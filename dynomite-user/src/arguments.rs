@@ -79,7 +79,7 @@ pub struct CommandLine {
     /// Deprecated: max_msgs, used if the configuration does not set it
     #[arg(short = 'M', long, value_name = "N", value_parser = max_msgs)]
     pub max_msgs: Option<usize>,
-    /// For `admin drain`: return when the node has ended; for `admin check`: when the cluster is healthy
+    /// For `admin drain`: return when the node has ended; for `admin leave`: when it has left; for `admin check`: when the cluster is healthy
     #[arg(long)]
     pub wait: bool,
     /// For `admin rebalance`: carry out the plan
@@ -115,6 +115,12 @@ pub enum CliCommand {
         /// Print the answer as JSON
         #[arg(long)]
         json: bool,
+        /// For `reload`: reload every member, unless the file of one is invalid
+        #[arg(long)]
+        all: bool,
+        /// For `remove`, `leave`, `rebalance` and `decommission`: do not ask, and go on although a datastore would exceed maxmemory
+        #[arg(long)]
+        force: bool,
     },
     #[cfg(feature = "tools")]
     #[command(flatten)]
@@ -170,7 +176,7 @@ pub fn completed() -> clap::Command {
     });
     let commands: Vec<clap::Command> = commands.collect();
     all.clone().mut_subcommands(|command| command.args(options(OF_NODE))).mut_subcommand("admin", |admin| {
-        let json = admin.get_arguments().filter(|option| option.get_id() == "json").cloned().collect::<Vec<_>>();
+        let json = admin.get_arguments().filter(|option| option.get_long().is_some()).cloned().collect::<Vec<_>>();
         let about = admin.get_about().cloned().unwrap_or_default();
         let admin = clap::Command::new("admin").about(about).disable_help_flag(true).disable_help_subcommand(true);
         admin.args(json).args(options(OF_NODE)).args(options(&["wait", "apply", "dry_run"])).subcommands(commands)
@@ -371,7 +377,12 @@ mod tests {
         assert_eq!(valid("hash -- -c x").command, hash(&["-c", "x"]));
         assert_eq!(valid("kernel-check").command, Some(CliCommand::KernelCheck));
         let admin = |words: &[&str], json| {
-            Some(CliCommand::Admin { words: words.iter().map(|word| (*word).to_owned()).collect(), json })
+            Some(CliCommand::Admin {
+                words: words.iter().map(|word| (*word).to_owned()).collect(),
+                json,
+                all: false,
+                force: false,
+            })
         };
         assert_eq!(valid("admin").command, admin(&[], false));
         assert_eq!(valid("admin status --json -s 9").command, admin(&["status"], true));

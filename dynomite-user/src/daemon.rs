@@ -2,6 +2,7 @@
 //! Owns: the order of start and stop, and the control thread: stats port, signals, periodic tasks. It is the first
 //! thread of the process; the others are workers.
 
+mod arrival;
 mod certificates;
 mod change_reports;
 mod cluster;
@@ -11,6 +12,7 @@ mod datastore_commands;
 mod datastore_name;
 mod embedded_server;
 mod flow_budget;
+mod former_members;
 mod guard;
 pub mod handover;
 mod healing;
@@ -23,18 +25,19 @@ mod members_file;
 mod moves;
 mod notify;
 mod operators;
+mod passwords;
 pub(crate) mod peer_call;
 mod process;
 pub mod reload;
 mod removals_file;
 mod ring_file;
+mod seeds;
 mod signals;
 mod start;
 pub(crate) mod state_file;
 mod stop;
 #[cfg(feature = "otlp")]
 mod traces;
-mod turn;
 mod unix_socket;
 mod workers;
 
@@ -50,6 +53,7 @@ use dynomite_cluster::Resolver;
 use dynomite_ring::Topology;
 use dynomite_state::Control;
 
+pub use self::operators::operator_of;
 use crate::config::{Config, LoadedConfig};
 use crate::net::open_files;
 use handover::Takeover;
@@ -106,17 +110,15 @@ pub struct Components {
 
 /// Runs the node until it is stopped. Returns an error if it could not start; then nothing keeps running.
 pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ended> {
-    if options.takeover.is_none() {
-        turn::wait(&loaded.config).context("join_after")?;
-    }
-    let (started, settings) = (Instant::now(), loaded.settings());
+    let settings = loaded.settings();
     // Nodes that a seed provider adds later are not part of the file.
     let in_use = InUse::new(loaded.config.clone(), settings.clone());
     let (mut config, mut takeover) = (loaded.config, options.takeover.take());
     let when_serving = std::mem::replace(&mut options.when_serving, Box::new(|| {}));
     let is_watched = options.is_watched && takeover.is_none();
 
-    let mut seeds = start::find_seeds(&mut config)?;
+    let mut seeds = seeds::find(&mut config, takeover.is_none())?;
+    let started = Instant::now();
     let parts = start::create_components(config, settings, options, &seeds, &mut takeover)?;
     // One thread is enough for signals, the stats port and periodic tasks, which must not block each other.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("control thread")?;

@@ -63,7 +63,11 @@ fn main() -> ExitCode {
         _ if arguments.test_conf => test_conf(&arguments),
         Some(CliCommand::Hash { keys }) => or_say(hash(&arguments, keys)),
         Some(CliCommand::KernelCheck) => or_say(kernel_check(&arguments)),
-        Some(CliCommand::Admin { words, json }) => or_say(operator::admin(&arguments, words, *json)),
+        Some(CliCommand::Admin { words, json, all, force }) => or_say(operator::admin(
+            &arguments,
+            words,
+            operator::Flags { as_json: *json, for_all: *all, is_forced: *force },
+        )),
         #[cfg(feature = "tools")]
         Some(CliCommand::Tool(tool)) => or_say(tool.run(&arguments.conf_file()).map(|()| ExitCode::SUCCESS)),
         #[cfg(feature = "top")]
@@ -355,10 +359,8 @@ fn reexamine(arguments: &CommandLine, path: &Path) -> io::Result<ConfigLoader> {
     let (arguments, path) = (arguments.clone(), std::path::absolute(path)?);
     Ok(Arc::new(move || {
         let (loaded, problems) = examine(&arguments, &path, false);
-        for warning in &loaded.warnings {
-            tracing::warn!("{}", located(&path, warning));
-        }
-        (loaded, problems.iter().map(|problem| located(&path, problem)).collect())
+        let texts = [&problems, &loaded.warnings].map(|all| all.iter().map(|one| located(&path, one)).collect());
+        (loaded, texts)
     }))
 }
 

@@ -1,21 +1,23 @@
 //! `dynomite admin`: asks a running node, or changes it.
 //! Owns: which node is asked, with which credentials, and the exit codes.
 
+mod members;
+
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use dynomite_base::{HostPort, address};
-use dynomite_tls::operators;
 use dynomite_user::admin::client::{self, ADMIN_TOKEN, Operator};
 use dynomite_user::admin::status::{self, MemberRow, StatusFormat};
-use dynomite_user::admin::{api, check, rebalance, rolling, text};
+use dynomite_user::admin::{api, check, rolling, text};
 use dynomite_user::config::{self, LoadedConfig};
 
 use crate::arguments::CommandLine;
 
 /// Follows the list of commands, in the help and in the manual.
-pub const NOTES: &str = "--json prints the answer as JSON. With --wait, drain returns when the node has ended, and check when the cluster is healthy.\n\
+pub const NOTES: &str = "--json prints the answer as JSON. With --wait, drain returns when the node has ended, leave when it has left, and check when the cluster is healthy.\n\
+                         reload --all reloads every member. remove, leave, rebalance and decommission refuse to exceed a datastore's maxmemory, and remove asks on a terminal before it risks writes; --force skips both.\n\
                          Exit codes: 0 done, 1 refused by the node, not healthy or unknown --option, 2 wrong command, argument or configuration, 3 no answer.";
 
 /// The node has refused the request, or could not execute it; or the cluster is not healthy.
@@ -38,11 +40,8 @@ fn operator_of(loaded: LoadedConfig) -> anyhow::Result<(HostPort, Operator)> {
     if let Some((key, why)) = errors.iter().find(|(key, _)| key.starts_with("admin_token")) {
         anyhow::bail!("{key} {why}");
     }
-    let tls = match config.stats_tls.are_absent() {
-        true => None,
-        false => Some(operators::client(&config.stats_tls).map_err(|why| anyhow::anyhow!("stats_tls: {why}"))?),
-    };
-    Ok((config.stats_listen, Operator { token: config.admin_token, tls }))
+    let operator = dynomite_user::daemon::operator_of(&config).map_err(anyhow::Error::msg)?;
+    Ok((config.stats_listen, operator))
 }
 
 /// Returns the node that is asked, by default the one of the configuration.
@@ -63,8 +62,20 @@ fn node_of(arguments: &CommandLine) -> anyhow::Result<(String, u16, Operator)> {
     Ok((host.unwrap_or_else(|| configured.local_host().to_owned()), port, operator))
 }
 
+/// The options that only `admin` has.
+#[derive(Clone, Copy)]
+pub struct Flags {
+    pub as_json: bool,
+    pub for_all: bool,
+    pub is_forced: bool,
+}
+
+/// The stats port of the asked node, and the credentials for all nodes.
+type Target<'a> = (&'a str, u16, &'a Operator);
+
 /// Asks a running node.
-pub fn admin(arguments: &CommandLine, words: &[String], as_json: bool) -> anyhow::Result<ExitCode> {
+pub fn admin(arguments: &CommandLine, words: &[String], flags: Flags) -> anyhow::Result<ExitCode> {
+    let as_json = flags.as_json;
     let mut out = io::stdout().lock();
     if words.first().is_none_or(|word| word == "help") || arguments.help {
         let asked = words.iter().find(|word| *word != "help");
@@ -78,14 +89,23 @@ pub fn admin(arguments: &CommandLine, words: &[String], as_json: bool) -> anyhow
         )?;
         return Ok(ExitCode::SUCCESS);
     }
-    if arguments.wait && words != ["drain"] && words != ["check"] {
-        return Ok(fail(MISUSED, "--wait is for 'drain' and 'check'"));
+    let name = words[0].as_str();
+    if arguments.wait && words != ["drain"] && words != ["check"] && name != "leave" {
+        return Ok(fail(MISUSED, "--wait is for 'drain', 'leave' and 'check'"));
+    }
+    if flags.for_all && (words != ["reload"] || as_json) {
+        return Ok(fail(MISUSED, "--all is for 'reload', without --json"));
+    }
+    if flags.is_forced && !["remove", "leave", "rebalance", "decommission"].contains(&name) {
+        return Ok(fail(MISUSED, "--force is for 'remove', 'leave', 'rebalance' and 'decommission'"));
     }
     if arguments.apply && words != ["rebalance"] {
         return Ok(fail(MISUSED, "--apply is for 'rebalance'"));
     }
-    let is_of_cluster = matches!(words, [name] if client::OF_CLUSTER.iter().any(|(known, _)| known == name));
+    let is_of_cluster =
+        name == "decommission" || words.len() == 1 && client::OF_CLUSTER.iter().any(|(known, _)| *known == name);
     let mut words = words.to_vec();
+    words.extend((arguments.wait && words == ["leave"]).then(|| "now".to_owned()));
     if arguments.dry_run {
         if words.first().is_none_or(|word| word != "repair") {
             return Ok(fail(MISUSED, "--dry-run is for 'repair'"));
@@ -103,12 +123,17 @@ pub fn admin(arguments: &CommandLine, words: &[String], as_json: bool) -> anyhow
         Err(why) => return Ok(fail(MISUSED, &format!("{why:#}"))),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let Some(question) = question else {
-        return Ok(match words[0].as_str() {
-            "rebalance" => runtime.block_on(rebalance(arguments.apply, as_json, (&host, port, &operator))),
-            name => runtime.block_on(of_cluster(name, arguments.wait, as_json, (&host, port, &operator)))?,
+    let target = (host.as_str(), port, &operator);
+    let Some(question) = question.filter(|_| !flags.for_all) else {
+        return Ok(match name {
+            "rebalance" => runtime.block_on(members::rebalance(arguments.apply, flags, target)),
+            "decommission" => runtime.block_on(members::decommission(&words[1..], flags, target)),
+            name => runtime.block_on(of_cluster(name, arguments.wait, as_json, target))?,
         });
     };
+    if let Err(why) = runtime.block_on(members::examine_departure(words, flags, target)) {
+        return Ok(fail(REFUSED, &why));
+    }
     let answer = match runtime.block_on(client::send(&host, port, &question, &operator)) {
         Ok(answer) => answer,
         Err(why) => return Ok(fail(UNREACHED, &why)),
@@ -124,6 +149,9 @@ pub fn admin(arguments: &CommandLine, words: &[String], as_json: bool) -> anyhow
     }
     let text = if as_json { text::as_json(answer.text()) } else { text::readable(&answer.text()) };
     out.write_all(text.as_bytes())?;
+    if arguments.wait && name == "leave" {
+        return Ok(runtime.block_on(members::until_left(flags, target)));
+    }
     if arguments.wait {
         runtime.block_on(client::until_ended(&host, port));
     }
@@ -135,15 +163,17 @@ async fn of_cluster(
     name: &str,
     waits: bool,
     as_json: bool,
-    (host, port, operator): (&str, u16, &Operator),
+    (host, port, operator): Target<'_>,
 ) -> anyhow::Result<ExitCode> {
     let print = |text: &str| io::stdout().write_all(text.as_bytes());
-    if name == "rolling-restart" {
-        if let Err(why) = status::survey(host, port, false).await {
-            return Ok(fail(UNREACHED, &why));
-        }
-        let restarted = rolling::restart(host, port, operator, |line| _ = print(&format!("{line}\n"))).await;
-        return Ok(restarted.map_or_else(|why| fail(REFUSED, &why), |()| ExitCode::SUCCESS));
+    if name == "rolling-restart" || name == "reload" {
+        let tell = |line: &str| _ = print(&format!("{line}\n"));
+        let changed = match status::survey(host, port, false).await {
+            Err(why) => return Ok(fail(UNREACHED, &why)),
+            Ok(members) if name == "reload" => rolling::reload(&members, (host, port, operator), tell).await,
+            Ok(_) => rolling::restart(host, port, operator, tell).await,
+        };
+        return Ok(changed.map_or_else(|why| fail(REFUSED, &why), |()| ExitCode::SUCCESS));
     }
     let judged = |members: Vec<MemberRow>| {
         let check = check::judge(&members);
@@ -164,38 +194,6 @@ async fn of_cluster(
             Ok(ExitCode::from(code))
         }
         Err(why) => Ok(fail(UNREACHED, &why)),
-    }
-}
-
-async fn rebalance(applies: bool, as_json: bool, (host, port, operator): (&str, u16, &Operator)) -> ExitCode {
-    // The work goes on if nobody reads the text.
-    let print = |text: &str| _ = io::stdout().write_all(text.as_bytes());
-    let show = |members: &[MemberRow]| {
-        let plan = rebalance::plan(members);
-        print(&if as_json { api::to_line(&plan) } else { rebalance::text(&plan) });
-    };
-    let say = |line: &str| print(&if as_json { String::new() } else { format!("{line}\n") });
-    match status::survey(host, port, false).await {
-        Err(why) => return fail(UNREACHED, &why),
-        Ok(_) if applies => {}
-        Ok(members) => {
-            show(&members);
-            say("With --apply the nodes make these moves, and delete the keys that they do not own.");
-            return ExitCode::SUCCESS;
-        }
-    }
-    let mut run = rebalance::Run::new(host, port, operator);
-    let applied = async {
-        let members = run.begin().await?;
-        show(&members);
-        run.apply(members, say).await
-    };
-    match applied.await {
-        Ok(()) => {
-            say("The cluster is balanced, and each node has only the keys that it owns.");
-            ExitCode::SUCCESS
-        }
-        Err(why) => fail(REFUSED, &format!("the rebalance has stopped, and goes on when it is run again:\n{why}")),
     }
 }
 

@@ -7,6 +7,7 @@ mod import;
 mod init;
 mod loader;
 mod manifest;
+mod modules;
 mod restore;
 mod snapshot;
 
@@ -19,7 +20,7 @@ use crate::config::{self, Config};
 
 #[derive(clap::Subcommand, Clone, Debug, PartialEq, Eq)]
 pub enum Tool {
-    /// Write the files of all nodes of a new cluster, or of further nodes
+    /// Write the files of a new cluster, add or replace hosts, or change options, certificates and the password
     #[command(disable_help_flag = true)]
     Init(init::Args),
     /// Save the data of the cluster of -c: one RDB file for each node of a rack

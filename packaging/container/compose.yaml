@@ -47,7 +47,7 @@ configs:
         servers: [redis-a:6379:1]
         dyn_seeds: [dynomite-b:8101:rack1:dc-b:0]
         enable_gossip: true
-        hints_directory: /var/lib/dynomite
+        state_directory: /var/lib/dynomite
         kernel: {mode: off}
   node-b:
     content: |
@@ -64,5 +64,5 @@ configs:
         servers: [redis-b:6379:1]
         dyn_seeds: [dynomite-a:8101:rack1:dc-a:0]
         enable_gossip: true
-        hints_directory: /var/lib/dynomite
+        state_directory: /var/lib/dynomite
         kernel: {mode: off}

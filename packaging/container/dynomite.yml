@@ -9,4 +9,4 @@ dyn_o_mite:
   - redis:6379:1
   tokens: 0
   # Which replicas have missed writes.
-  hints_directory: /var/lib/dynomite
+  state_directory: /var/lib/dynomite

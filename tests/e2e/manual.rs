@@ -70,6 +70,11 @@ fn the_first_cluster_is_built_backed_up_and_restored() {
 }
 
 #[test]
+fn the_first_cluster_recovers_from_the_loss_of_hosts_racks_and_everything() {
+    follow("", &["docs/first-cluster.md", "docs/recovery.md"]);
+}
+
+#[test]
 fn a_standalone_redis_moves_into_the_first_cluster_and_out_of_it() {
     follow("", &["docs/first-cluster.md", "docs/migrating.md"]);
 }

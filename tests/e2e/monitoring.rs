@@ -1,6 +1,8 @@
 //! conf/monitoring against a live cluster: a real Prometheus scrapes it, and answers every query of the dashboard and the
 //! rules.
 
+mod alerts;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write as _;
@@ -45,6 +47,8 @@ fn metrics_and_rules_are_in_order() {
     let metrics = cluster.members[0].node.get("/metrics");
     let Some(logged) = Cluster::start(Shape::log(1, 2, 1).line("legacy_metrics: false")) else { return };
     logged.until_led();
+    assert_eq!(logged.client(0).ask("SET k v"), Value::ok());
+    until("a scrape has the last look", || logged.members[0].node.get("/metrics").contains("dynomite_check_healthy"));
     let all = [metrics, logged.members[0].node.get("/metrics")];
     all.iter().for_each(|metrics| assert_eq!(promtool(&program, &["check", "metrics"], metrics), ""));
     let has = |name: &str| all.iter().any(|metrics| metrics.contains(&format!("# TYPE {name} ")));
@@ -65,7 +69,8 @@ fn names(text: &str) -> BTreeSet<String> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | ':'));
     let is_metric =
         |word: &&str| (word.starts_with("dynomite_") || word.starts_with("process_")) && !word.contains(':');
-    words.filter(is_metric).map(|word| word.trim_end_matches("_bucket").to_owned()).collect()
+    let of_histogram = |word: &str| word.trim_end_matches("_bucket").replace("_seconds_sum", "_seconds");
+    words.filter(is_metric).map(of_histogram).collect()
 }
 
 /// The names of metrics in the documents.
@@ -111,9 +116,33 @@ fn queries(value: &Json, found: &mut Vec<String>) {
 struct Prometheus {
     host: Host,
     _process: Process,
+    _directory: tempfile::TempDir,
 }
 
 impl Prometheus {
+    /// Scrapes these nodes twice a second.
+    fn start(program: &Path, hosts: &[Host], rules: &str) -> Prometheus {
+        let directory = tempfile::tempdir().expect("a directory");
+        let targets: Vec<String> = hosts.iter().map(|host| format!("\"{}\"", host.port(STATS_PORT))).collect();
+        let sample = fs::read_to_string(monitoring("prometheus.yml")).expect("prometheus.yml");
+        let conf = sample
+            .replace("scrape_interval: 15s", "scrape_interval: 500ms\n  scrape_timeout: 500ms")
+            .replace("evaluation_interval: 15s", "evaluation_interval: 500ms")
+            .replace("\"127.0.0.1:22222\"", &targets.join(", "));
+        assert!(conf.contains("500ms") && conf.contains(&targets[0]), "{conf}");
+        let file = directory.path().join("prometheus.yml");
+        fs::write(&file, conf).expect("written");
+        fs::write(directory.path().join("rules.yml"), rules).expect("written");
+        let host = Host::fresh();
+        let mut command = Command::new(program);
+        command.arg("--config.file").arg(&file).arg("--storage.tsdb.path").arg(directory.path().join("data"));
+        command.arg(format!("--web.listen-address={}:{PORT}", host.0)).arg("--log.level=warn");
+        let process = Process::start(&command, &directory.path().join("log")).expect("Prometheus starts");
+        let prometheus = Prometheus { host, _process: process, _directory: directory };
+        until("Prometheus serves", || prometheus.get("/-/ready").is_some_and(|answer| answer.contains(" 200 OK")));
+        prometheus
+    }
+
     /// Returns the whole answer; `None`: it does not listen yet.
     fn get(&self, path: &str) -> Option<String> {
         let mut client = Client::try_connect(self.host.port(PORT)).ok()?;
@@ -157,6 +186,8 @@ const PORT: u16 = 9090;
 const MAY_BE_EMPTY: &[&str] = &[
     "dynomite_kernel_",
     "dynomite_hints_",
+    "dynomite_certificates_",
+    "dynomite_check_findings",
     "dynomite_peers_missed_writes_by_reason_total",
     "changes(process_start_time_seconds",
 ];
@@ -165,31 +196,17 @@ const MAY_BE_EMPTY: &[&str] = &[
 fn a_prometheus_answers_every_query() {
     let Some(program) = need("prometheus") else { return };
     let Some(cluster) = Cluster::start(Shape::embedded(2, 2, 1)) else { return };
-    let directory = tempfile::tempdir().expect("a directory");
-    let targets: Vec<String> =
-        cluster.members.iter().map(|member| format!("\"{}:{STATS_PORT}\"", member.place.host.0)).collect();
-    let sample = fs::read_to_string(monitoring("prometheus.yml")).expect("prometheus.yml");
-    let conf = sample
-        .replace("scrape_interval: 15s", "scrape_interval: 500ms\n  scrape_timeout: 500ms")
-        .replace("evaluation_interval: 15s", "evaluation_interval: 500ms")
-        .replace("\"127.0.0.1:22222\"", &targets.join(", "))
-        .replace("rules.yml", &monitoring("rules.yml").to_string_lossy());
-    assert!(conf.contains("500ms") && conf.contains(&targets[3]), "{conf}");
-    let file = directory.path().join("prometheus.yml");
-    fs::write(&file, conf).expect("written");
-    let host = Host::fresh();
-    let mut command = Command::new(program);
-    command.arg("--config.file").arg(&file).arg("--storage.tsdb.path").arg(directory.path().join("data"));
-    command.arg(format!("--web.listen-address={}:{PORT}", host.0)).arg("--log.level=warn");
-    let process = Process::start(&command, &directory.path().join("log")).expect("Prometheus starts");
-    let prometheus = Prometheus { host, _process: process };
-    until("Prometheus serves", || prometheus.get("/-/ready").is_some_and(|answer| answer.contains(" 200 OK")));
+    let Some(logged) = Cluster::start(Shape::log(1, 3, 1)) else { return };
+    logged.until_led();
+    let hosts: Vec<Host> = cluster.members.iter().chain(&logged.members).map(|member| member.place.host).collect();
+    let prometheus =
+        Prometheus::start(&program, &hosts, &fs::read_to_string(monitoring("rules.yml")).expect("rules.yml"));
 
     let dashboard = fs::read_to_string(monitoring("grafana.json")).expect("grafana.json");
     let mut all = Vec::new();
     queries(&serde_json::from_str(&dashboard).expect("JSON"), &mut all);
     assert!(all.len() > 30, "{all:?}");
-    let mut client = cluster.client(0);
+    let mut clients = [cluster.client(0), logged.client(0)];
     for query in all {
         let query = query.replace("$__rate_interval", "5s").replace("$job", "dynomite").replace("$instance", ".*");
         assert!(!query.contains('$'), "{query}");
@@ -199,7 +216,7 @@ fn a_prometheus_answers_every_query() {
         }
         until(&format!("there is an answer to {query}"), || {
             for line in ["SET k v", "GET k", "LPUSH l a", "BLPOP l 1"] {
-                client.ask(line);
+                clients.iter_mut().for_each(|client| _ = client.ask(line));
             }
             prometheus.has_answer(&query)
         });

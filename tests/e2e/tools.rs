@@ -1,10 +1,12 @@
-//! The commands for a whole cluster: `init`, `backup`, `restore`, `import`, and `check`, `rebalance` and `rolling-restart` of `admin`.
+//! The commands for a whole cluster: `init`, `backup`, `restore`, `import`, and those of `admin` that ask every member.
 
 mod backup;
 mod check;
+mod hosts;
 mod import;
 mod load;
 mod rebalance;
+mod rotation;
 mod walk;
 
 use dynomite_tests::resp::words;

@@ -39,13 +39,32 @@ impl Site {
     pub fn init(&self, nodes: usize) -> Vec<Host> {
         let hosts: Vec<Host> = (0..3 * nodes).map(|_| Host::fresh()).collect();
         let mut line = format!(
-            "init {} --tls --password --set kernel.mode=off --set listen={{host}}:{CLIENT_PORT} \
-             --set stats_listen={{host}}:{STATS_PORT} --set servers={{host}}:{DATASTORE_PORT}:1",
-            self.directory.display()
+            "--tls --password --set kernel.mode=off --set listen={{host}}:{CLIENT_PORT} \
+             --set stats_listen={{host}}:{STATS_PORT} --set servers={{host}}:{DATASTORE_PORT}:1"
         );
         hosts.iter().enumerate().for_each(|(at, host)| line.extend([format!(" dc/r{}={}", at / nodes, host.0)]));
-        run(Path::new("unused"), &line, 0);
+        self.init_with(&line, 0);
         hosts
+    }
+
+    /// Runs `init`, and returns its output. The running nodes keep their seed files, as on hosts to which nobody copies them.
+    #[track_caller]
+    pub fn init_with(&self, arguments: &str, code: i32) -> String {
+        let files = self.running.iter().map(|(_, datastore)| self.file(datastore.host).with_file_name("seeds"));
+        let seeds: Vec<(Vec<u8>, PathBuf)> = files.map(|file| (fs::read(&file).unwrap(), file)).collect();
+        let output = run(Path::new("unused"), &format!("init {} {arguments}", self.directory.display()), code);
+        seeds.into_iter().for_each(|(text, file)| fs::write(file, text).unwrap());
+        output
+    }
+
+    /// Returns the content of a file in the cluster's directory.
+    pub fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.directory.join(name)).unwrap().trim().to_owned()
+    }
+
+    /// Takes a node and its datastore off the list. Both are killed when they are dropped.
+    pub fn take(&mut self, host: Host) -> (Process, Datastore) {
+        self.running.remove(self.running.iter().position(|(_, datastore)| datastore.host == host).unwrap())
     }
 
     pub fn file(&self, host: Host) -> PathBuf {
@@ -53,7 +72,7 @@ impl Site {
     }
 
     fn password(&self) -> String {
-        fs::read_to_string(self.directory.join("password")).unwrap().trim().to_owned()
+        self.read("password")
     }
 
     /// Starts nodes together, each with an empty datastore. `None`: Redis is not installed.

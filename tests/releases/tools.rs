@@ -6,8 +6,7 @@ use std::path::Path;
 
 use dynomite_tests::address::{CLIENT_PORT, DATASTORE_PORT, STATS_PORT};
 use dynomite_tests::site::{Site, run};
-use dynomite_tests::{Cluster, Host, Shape, Value, until};
-use dynomite_tls::authority::has_issuer;
+use dynomite_tests::{Cluster, Host, Shape, Value, need, until};
 
 use super::facts::directory;
 use super::{keys, tree};
@@ -98,6 +97,12 @@ pub fn check_init_with_tls(release: &str) {
     init(root.path(), "dc/r2=c");
     let read = |name: &str| fs::read_to_string(root.path().join(name)).expect(name);
     let authority = fs::read_to_string(sample.join("ca.crt")).expect("the sample");
-    assert!(read("c/ca.crt") == authority && has_issuer(&authority, &read("c/node.crt")));
+    assert_eq!(read("c/ca.crt"), authority);
     assert_eq!(read("c/seeds"), "a:8101:r0:dc:0\nb:8101:r1:dc:0\nc:8101:r2:dc:0\n");
+    let Some(openssl) = need("openssl") else { return };
+    let mut verify = std::process::Command::new(openssl);
+    // The sample's CA ends some day.
+    verify.args(["verify", "-no_check_time", "-CAfile", "c/ca.crt", "c/node.crt"]).current_dir(root.path());
+    let output = verify.output().expect("openssl runs");
+    assert!(output.status.success(), "{output:?}");
 }

@@ -31,9 +31,25 @@ documents! {
         keeps_state: bool,
         /// The fault with which the node stays ready, because no other node serves more.
         limitation: Option<String>,
+        /// The addresses of the nodes that seeds, members or operators have named, and that have not joined.
+        unconfirmed: Vec<String>,
+        /// In how many of the last ten seconds a reply of the datastore has taken over 100 ms.
+        datastore_slow_seconds: usize,
+        sentinel_names: String,
+        credentials: Credentials,
     }
+    struct Credentials {
+        /// How many passwords of `requirepass_file` the node and its datastore accept. There are two during a rotation.
+        passwords: usize,
+        /// Why a step of the rotation is incomplete, and why the datastore has not saved its passwords.
+        password_obstacle: Option<String>, password_unsaved: Option<String>,
+        /// Short names of the CAs in `peer_tls`, and of the one that has signed the node's certificate.
+        authorities: Vec<String>, issuer: Option<String>,
+    }
+    /// `/v1/pending`: the options whose values differ in the configuration file, or the errors of that file.
+    struct Pending { needs_reload: Vec<String>, needs_restart: Vec<String>, errors: Vec<String> }
     /// `/v1/datastore`. `memory_bytes_max` is 0 without a limit.
-    struct Datastore { keys: u64, memory_bytes: u64, memory_bytes_max: u64, evicts: bool }
+    struct Datastore { keys: u64, memory_bytes: u64, memory_bytes_max: u64, evicts: bool, memory_bytes_at_start: u64 }
 
     /// An entry of `/v1/config`.
     struct Setting { option: String, value: String, origin: String, live: bool }
@@ -71,6 +87,8 @@ documents! {
     struct SlowRequest {
         at: String, age_seconds: f64, kind: String, duration_seconds: f64,
         command: String, key: String, client: String, request_bytes: u64, reply_bytes: u64,
+        /// For a request of the log: the stage that has taken the longest, and the time of each one.
+        slowest_stage: Option<String>, stages: Option<String>,
     }
 
     /// `/v1/overview`. `at` is in microseconds since the Unix epoch.
@@ -88,7 +106,10 @@ documents! {
     struct Counters { requests: u64, kernel: u64, memory: u64, errors: u64, missed_writes: u64, cpu_seconds: f64 }
     struct Gauges { clients: u64, in_progress: u64, datastore_connections: u64, memory_bytes: u64 }
     /// Histogram buckets since the reset with the number `epoch`. The limits are in microseconds.
-    struct Latency { epoch: u32, limits: Vec<u64>, read: Vec<u64>, write: Vec<u64>, datastore: Vec<u64> }
+    struct Latency { epoch: u32, limits: Vec<u64>, read: Vec<u64>, write: Vec<u64>, datastore: Vec<u64>,
+        /// The time that the log's requests have spent in each stage since the start.
+        stages: Vec<StageTime> }
+    struct StageTime { stage: String, seconds: f64 }
     struct OverviewPeer {
         address: String, datacenter: String, rack: String, state: String, up: bool, datastore_up: Option<bool>,
         latency: Option<Vec<u64>>, waiting: u64, missed_writes: u64,
@@ -135,7 +156,10 @@ documents! {
         /// The entries whose writes no replica has, until an operator accepts that.
         lost_entries: u64,
         /// All those writes have lost conflicts after a long outage.
-        lost_in_conflicts: bool }
+        lost_in_conflicts: bool,
+        /// How much of their room the entries take that another replica lacks, and whether some of them are dropped.
+        backlog_percent: u64, overflowed: bool,
+        rebuilding: bool }
     /// A node's hints for others, and its last anti-entropy run if there was one.
     struct Healing { hints: u64, hint_bytes: u64, hints_dropped: u64, keys_healed: u64, comparison: Option<Comparison> }
     struct Comparison { age_seconds: u64, keys_differing: u64, keys_undecided: u64 }

@@ -1,10 +1,14 @@
 //! `dynomite admin check`: judges the reports of all members, and says what to do about each problem. Pure.
+//! A fault gets one line: `links` finds the nodes that are its cause, and their further symptoms are left out.
+
+pub mod advice;
+mod links;
+mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use dynomite_state::fence::{HOW_TO_ADD, REMOVED};
-use dynomite_state::identity::WAS_REMOVED;
 
 use super::api::{self, Finding};
 use super::status::{MemberRow, NodeReport, bytes, duration};
@@ -18,8 +22,14 @@ const BALANCE_KEYS: u64 = 1000;
 const BALANCE_BYTES: u64 = 64 << 20;
 const MEMORY_PERCENT: u64 = 90;
 const REDUCED_PERCENT: u64 = 50;
+const BACKLOG_PERCENT: u64 = 80;
+/// A datastore is slow if it was so in this many of the last ten seconds.
+const SLOW_SECONDS: usize = 6;
 /// Clocks that are synchronized differ by far less.
 const CLOCK_SECONDS: u64 = 1;
+
+/// The members whose stats ports answer.
+type Reports<'a> = [(&'a MemberRow, &'a NodeReport)];
 
 #[derive(Default)]
 struct Findings(Vec<Finding>);
@@ -49,28 +59,34 @@ pub fn judge(members: &[MemberRow]) -> api::Check {
         found.problem(&member.address(), REMOVED, HOW_TO_ADD);
         return api::Check { healthy: false, members: members.len(), findings: found.0 };
     }
-    for member in members {
+    let causes = links::judge(members, &reports, &mut found);
+    for member in members.iter().filter(|member| !causes.contains(&member.address())) {
         let address = member.address();
         match &member.report {
             Some(report) => node(member, report, &mut found),
-            None if member.seen.as_deref() == Some("DOWN") => found.problem(
-                &address,
-                "the node is down",
-                match in_doubt.unwrap_or(0) {
-                    0 => format!("start it, or run `dynomite admin remove {address}` if it is gone for good"),
-                    keys => format!("start it: other nodes lack {keys} keys, which its removal may lose"),
-                },
-            ),
-            None => found.problem(
+            None if member.answers_anybody(members) || member.seen.is_none() => found.problem(
                 &address,
                 "its stats port does not answer, so the node is not checked",
                 "check the network; its stats_listen needs the same port, and an address that this host reaches",
             ),
+            None => found.problem(
+                &address,
+                "the node is down",
+                match in_doubt.unwrap_or(0) {
+                    0 => advice::for_absent(&address, members),
+                    keys => format!(
+                        "start it if its disk exists: other nodes wait for {keys} keys, and only this one may have them"
+                    ),
+                },
+            ),
         }
     }
-    ring(&reports, &mut found);
+    let reports: Vec<_> = reports.into_iter().filter(|(member, _)| !causes.contains(&member.address())).collect();
+    links::rings(&reports, &mut found);
     replication(&reports, &mut found);
+    elections(members, &reports, &causes, &mut found);
     limitations(&reports, &mut found);
+    settings::judge(members, &reports, &mut found);
     clocks(&reports, &mut found);
     balance(&reports, &mut found);
     let versions: BTreeSet<&str> = reports.iter().map(|(_, report)| report.figures.version.as_str()).collect();
@@ -97,13 +113,6 @@ fn is_removed(report: &NodeReport) -> bool {
 
 fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
     let (address, figures) = (&member.address(), &report.figures);
-    for mismatch in &figures.mismatches {
-        let finding = format!("a link is refused: {mismatch}");
-        match mismatch.ends_with(WAS_REMOVED) {
-            true => found.warning(address, finding + ", and still runs", HOW_TO_ADD),
-            false => found.problem(address, finding, "correct the file of the node that is wrong"),
-        }
-    }
     let kinds = [("values of these keys", "rebuild"), ("deletions and updates", "accept-loss")];
     for ((what, command), names) in
         kinds.iter().zip(&figures.unmerged).filter_map(|(kind, names)| Some((kind, names.as_ref()?)))
@@ -117,7 +126,11 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
     match (report.state.as_str(), &figures.filling) {
         _ if trouble.is_some() => {}
         _ if figures.is_datastore_up == Some(false) => {
-            found.problem(address, "its datastore is down", "start it, or read the node's log if it runs");
+            found.problem(
+                address,
+                "its datastore is down",
+                "start it; if it runs, check its password, and read the node's log",
+            );
         }
         (_, Some(filling)) => {
             found.problem(address, format!("the node copies keys, and has {} %", filling.percent), "wait for it");
@@ -140,7 +153,7 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
             "follow `dynomite admin status` and the log lines of that node",
         ),
     }
-    if let Some(lag) = member.lag.filter(|lag| *lag >= LAG_SECONDS) {
+    if let Some(lag) = member.lag.filter(|lag| *lag >= LAG_SECONDS && figures.is_datastore_up != Some(false)) {
         let finding = format!("the replica has lacked writes for {}", duration(lag));
         found.problem(address, finding, "check its links and its datastore if that grows");
     }
@@ -169,7 +182,16 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
         );
     }
     for certificate in &report.server.certificates {
-        found.problem(address, certificate, "replace the certificate's files");
+        found.problem(
+            address,
+            certificate,
+            "replace the files; `dynomite init DIRECTORY --rotate certificates` or `--rotate ca` writes new ones",
+        );
+    }
+    if report.server.datastore_slow_seconds >= SLOW_SECONDS {
+        let seconds = report.server.datastore_slow_seconds;
+        let finding = format!("its datastore is slow: replies took over 100 ms in {seconds} of the last 10 seconds");
+        found.problem(address, finding, "read that datastore's SLOWLOG, and check the load of its host");
     }
     if let Some(datastore) = report.datastore.as_ref().filter(|datastore| !datastore.evicts)
         && datastore.memory_bytes_max > 0
@@ -180,36 +202,12 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
     }
 }
 
-/// Compares each node's ring with that of the asked node, and looks for dead links between nodes that run.
-fn ring(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
-    fn places(report: &NodeReport) -> BTreeSet<(&str, &str, u32)> {
-        let tokens = report.ring.iter().flat_map(|node| node.tokens.iter().map(move |token| (&node.member, *token)));
-        tokens.map(|(member, token)| (member.datacenter.as_str(), member.rack.as_str(), token)).collect()
-    }
-    let knowing = || reports.iter().filter(|(_, report)| !report.ring.is_empty());
-    let Some((first, its)) = knowing().min_by_key(|(member, _)| !member.is_asked) else { return };
-    let running: BTreeSet<String> = reports.iter().map(|(member, _)| member.address()).collect();
-    for (member, report) in knowing() {
-        if places(report) != places(its) {
-            let finding = format!("its ring differs from that of {}", first.address());
-            found.problem(&member.address(), finding, "compare `dynomite admin ring` of both, and their seeds");
-        }
-        let lost =
-            report.ring.iter().map(|node| &node.member).filter(|peer| !peer.up && running.contains(&peer.address));
-        let lost: Vec<&str> = lost.map(|peer| peer.address.as_str()).collect();
-        if !lost.is_empty() {
-            let finding = format!("the node does not reach {}", lost.join(", "));
-            found.problem(&member.address(), finding, "check the network to dyn_listen, and the node's log");
-        }
-    }
-}
-
-fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
+fn replication(reports: &Reports<'_>, found: &mut Findings) {
     let logs = || reports.iter().filter_map(|(member, report)| Some((member, report.figures.log.as_ref()?)));
     for (member, log) in logs().filter(|(_, log)| log.enabled) {
         let address = &member.address();
         if log.state == dynomite_log::Status::DISK_FAILED {
-            found.problem(address, &log.state, "make room in hints_directory, or repair its disk");
+            found.problem(address, &log.state, "make room in state_directory, or repair its disk");
         } else if log.state.starts_with(dynomite_log::Status::READ_ONLY) {
             found.problem(address, &log.state, "read that datastore's log, and remove the cause of this error");
         } else if !log.diverged_from.is_empty() {
@@ -228,12 +226,6 @@ fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
                  side's log, and there {own} of this node's; an entry is one batch of writes"
             );
             found.problem(address, finding, action);
-        } else if log.leader.is_empty() {
-            let action = match log.awaited.as_str() {
-                "" => "wait for the election".to_owned(),
-                awaited => format!("start {awaited}, or remove them if they are gone for good"),
-            };
-            found.problem(address, "its replicas have no leader, so quorum levels fail", action);
         }
         if log.shortfalls > 0 {
             let finding = "its datastore has lost most of its keys since the node's start, and was rebuilt for that";
@@ -249,7 +241,18 @@ fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
         }
         if log.state.ends_with("FULL") {
             found.problem(address, "its log is full, so writes fail", "bring back the missing replicas");
-        } else if log.reduced_percent >= REDUCED_PERCENT {
+        } else if log.overflowed {
+            let finding = "its log has overflowed, so a replica that lacks its entries must copy keys instead";
+            found.problem(
+                address,
+                finding,
+                "bring back or replace the missing replicas, and wait until they have caught up",
+            );
+        } else if log.backlog_percent >= BACKLOG_PERCENT {
+            let finding = format!("the entries that another replica lacks fill {} % of its log", log.backlog_percent);
+            found.problem(address, finding, "bring back the missing replicas, or raise log_disk_bytes_max and reload");
+        }
+        if log.reduced_percent >= REDUCED_PERCENT && !log.state.ends_with("FULL") {
             let finding = format!("the keys that another replica lacks take {} % of their memory", log.reduced_percent);
             found.warning(address, finding, "bring back the missing replicas, or raise log_bytes_max and reload");
         }
@@ -277,8 +280,29 @@ fn replication(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
     }
 }
 
+/// Names each group of replicas without a leader once, unless the nodes that it waits for are `causes`.
+fn elections(members: &[MemberRow], reports: &Reports<'_>, causes: &BTreeSet<String>, found: &mut Findings) {
+    let mut named = BTreeSet::new();
+    for (member, report) in reports {
+        let Some(log) = report.figures.log.as_ref().filter(|log| log.enabled && log.leader.is_empty()) else {
+            continue;
+        };
+        let has_own_fault = log.state == dynomite_log::Status::DISK_FAILED
+            || log.state.starts_with(dynomite_log::Status::READ_ONLY)
+            || !log.diverged_from.is_empty();
+        let is_explained = log.awaited.split(", ").all(|awaited| causes.contains(awaited));
+        if !has_own_fault && !is_explained && named.insert((&member.datacenter, &log.awaited)) {
+            let action = match log.awaited.as_str() {
+                "" => "wait for the election".to_owned(),
+                awaited => format!("they need {awaited}: {}", advice::for_absent(awaited, members)),
+            };
+            found.problem(&member.address(), "its replicas have no leader, so quorum levels fail", action);
+        }
+    }
+}
+
 /// Names the faults with which nodes stay ready, unless a more exact finding does.
-fn limitations(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
+fn limitations(reports: &Reports<'_>, found: &mut Findings) {
     for (member, report) in reports {
         let address = member.address();
         let is_named = found.0.iter().any(|one| one.level == "problem" && one.subject == address);
@@ -289,7 +313,7 @@ fn limitations(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
 }
 
 /// Names the nodes whose clocks are wrong. If no majority says which those are, it names all that differ from a replica.
-fn clocks(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
+fn clocks(reports: &Reports<'_>, found: &mut Findings) {
     const ACTION: &str = "synchronize the clocks of the hosts, for example by NTP";
     let logs = || reports.iter().filter_map(|(member, report)| Some((member.address(), report.figures.log.as_ref()?)));
     for (address, log) in logs().filter(|(_, log)| log.clock_wrong) {
@@ -308,7 +332,7 @@ fn clocks(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
     }
 }
 
-fn balance(reports: &[(&MemberRow, &NodeReport)], found: &mut Findings) {
+fn balance(reports: &Reports<'_>, found: &mut Findings) {
     let mut racks = BTreeMap::<_, Vec<_>>::new();
     for (member, report) in reports {
         racks
@@ -359,107 +383,4 @@ pub fn text(check: &api::Check) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the lines for two healthy nodes of one rack, after `change` to the second one.
-    fn lines(change: impl FnOnce(&mut MemberRow)) -> String {
-        let hosts = [("a", 0), ("b", 9)];
-        let ring = hosts.map(|(host, token)| api::RingMember {
-            member: api::Member { address: format!("{host}:1"), up: true, ..api::Member::default() },
-            tokens: vec![token],
-            ..api::RingMember::default()
-        });
-        let datastore = api::Datastore { keys: 9000, memory_bytes: 900, ..api::Datastore::default() };
-        let report = NodeReport {
-            state: "NORMAL".into(),
-            ring: ring.into(),
-            datastore: Some(datastore),
-            ..NodeReport::default()
-        };
-        let mut members = hosts.map(|(host, _)| MemberRow {
-            host: host.into(),
-            port: 1,
-            report: Some(report.clone()),
-            ..MemberRow::default()
-        });
-        change(&mut members[1]);
-        text(&judge(&members))
-    }
-
-    #[track_caller]
-    fn finds(line: &str, change: impl FnOnce(&mut NodeReport)) {
-        let text = lines(|member| change(member.report.as_mut().unwrap()));
-        assert!(text.starts_with(line) && text.lines().count() == 2, "{text}");
-        assert_eq!(text.contains("NOT healthy"), line.starts_with("PROBLEM"), "{text}");
-    }
-
-    #[test]
-    fn the_removal_of_a_node_is_suggested_only_while_no_key_waits_for_a_copy() {
-        let action = |keys_in_doubt| {
-            let mut report = NodeReport::default();
-            report.figures.log = Some(api::LogStatus { keys_in_doubt, ..Default::default() });
-            let down = MemberRow { seen: Some("DOWN".into()), ..MemberRow::default() };
-            let check = judge(&[down, MemberRow { report: Some(report), ..MemberRow::default() }]);
-            check.findings.into_iter().find(|one| one.finding == "the node is down").unwrap().action
-        };
-        assert!(action(0).contains("admin remove"));
-        assert_eq!(action(3), "start it: other nodes lack 3 keys, which its removal may lose");
-    }
-
-    #[test]
-    fn each_fault_has_one_line() {
-        assert_eq!(lines(|_| ()), "The cluster is healthy: 2 members, 0 problems, 0 warnings.\n");
-        assert!(lines(|member| member.report = None).starts_with("PROBLEM  b:1: its stats port does not answer"));
-        assert!(
-            lines(|member| member.lag = Some(61)).starts_with("PROBLEM  b:1: the replica has lacked writes for 1m 1s")
-        );
-        finds("PROBLEM  b:1: its state is STANDBY", |report| report.state = "STANDBY".into());
-        finds("PROBLEM  b:1: the node is not ready: a b;", |report| report.server.not_ready.push("a\nb".into()));
-        finds("PROBLEM  b:1: the node is ready, but x", |report| {
-            report.server.limitation = Some("ready, but x".into());
-        });
-        finds("PROBLEM  b:1: its ring differs from that of a:1", |report| report.ring[1].tokens.push(5));
-        finds("PROBLEM  b:1: the node does not reach a:1", |report| report.ring[0].member.up = false);
-        finds("PROBLEM  b:1: its datastore uses 900 B of 1000 B", |report| {
-            report.datastore.as_mut().unwrap().memory_bytes_max = 1000;
-        });
-        finds("PROBLEM  b:1: its replicas have no leader", |report| {
-            report.figures.log = Some(api::LogStatus { enabled: true, ..api::LogStatus::default() });
-        });
-        finds("PROBLEM  b:1: the log's file cannot be written", |report| {
-            let state = dynomite_log::Status::DISK_FAILED.into();
-            report.figures.log = Some(api::LogStatus { enabled: true, state, ..api::LogStatus::default() });
-        });
-        finds("PROBLEM  b:1: its datastore refuses 2 keys", |report| {
-            let leader = "a:1".into();
-            report.figures.log = Some(api::LogStatus { enabled: true, leader, keys_refused: 2, ..Default::default() });
-        });
-        finds("PROBLEM  b:1: its datastore still lacks the writes of a long outage to 7 keys", |report| {
-            let leader = "a:1".into();
-            report.figures.log = Some(api::LogStatus { enabled: true, leader, keys_stale: 7, ..Default::default() });
-        });
-        for (line, clock_difference_seconds, clock_wrong) in [
-            ("PROBLEM  b:1: its clock is up to 1m 30s away", 90, true),
-            ("PROBLEM  cluster: the clocks of b:1 differ by up to 1m 30s", 90, false),
-            ("WARNING  cluster: the clocks of b:1 differ by up to 2s", 2, false),
-        ] {
-            let log = api::LogStatus { enabled: true, leader: "a:1".into(), ..Default::default() };
-            let log = api::LogStatus { clock_difference_seconds, clock_wrong, ..log };
-            finds(line, |report| report.figures.log = Some(log));
-        }
-        let led = || api::LogStatus { enabled: true, leader: "a:1".into(), ..Default::default() };
-        finds("WARNING  b:1: the keys that another replica lacks take 60 %", |report| {
-            report.figures.log = Some(api::LogStatus { reduced_percent: 60, ..led() });
-        });
-        finds("PROBLEM  cluster: writes to the keys of b:1 are lost or may be, because both sides", |report| {
-            report.figures.log = Some(api::LogStatus { lost_entries: 1, lost_in_conflicts: true, ..led() });
-        });
-        finds("WARNING  cluster: writes can be lost", |report| report.figures.log = Some(api::LogStatus::default()));
-        finds("WARNING  cluster: the nodes have the versions", |report| report.figures.version = "2".into());
-        finds("WARNING  b:1: it has more than the others", |report| report.datastore.as_mut().unwrap().keys *= 2);
-        finds("WARNING  b:1: it has more than the others", |report| {
-            report.datastore.as_mut().unwrap().memory_bytes = 1 << 30;
-        });
-    }
-}
+mod tests;

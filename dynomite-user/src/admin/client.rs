@@ -31,12 +31,16 @@ pub struct AdminCommand {
 }
 
 /// The commands that ask every member, and so have no route.
-pub const OF_CLUSTER: [(&str, &str); 4] = [
+pub const OF_CLUSTER: [(&str, &str); 5] = [
     ("status", "every member of the cluster: state, tokens, version, load, keys, memory"),
     ("check", "whether the cluster is healthy: a line for each problem, with what to do about it"),
     (
         "rebalance",
         "plan even ranges (within 3 %) and equal tokens for racks of one size; --apply moves nodes and runs cleanup",
+    ),
+    (
+        "decommission",
+        "take hosts, racks (DATACENTER/RACK) or datacenters out of the cluster, stop them, and rebalance; name them behind the command",
     ),
     (
         "rolling-restart",

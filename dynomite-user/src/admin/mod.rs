@@ -3,7 +3,8 @@
 //! `request` (what was asked), `routes` (the table of paths), `visitor` (requests that a web page may have sent), `authority` (who
 //! may change something), `v1` and `actions` (what the paths do). `client` and `status` ask the ports of this and other
 //! nodes, `check` judges their answers, and `rolling` waits for a good result. `monitoring` and `dashboard` have the data of `/ui`
-//! and `dynomite top`.
+//! and `dynomite top`, and `vitals` has the metrics that need a survey. `rebalance` and `decommission` change the ring, within
+//! the limits of `memory`.
 
 mod actions;
 pub mod api;
@@ -12,7 +13,9 @@ pub mod check;
 pub mod client;
 mod console;
 pub mod dashboard;
+pub mod decommission;
 mod http;
+pub mod memory;
 mod monitoring;
 mod process;
 pub mod rebalance;
@@ -23,6 +26,7 @@ pub mod status;
 pub mod text;
 mod v1;
 mod visitor;
+pub mod vitals;
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -30,7 +34,7 @@ use std::time::{Duration, Instant};
 use dynomite_base::log::Log;
 use dynomite_base::stats::render::{NodeIdentity, ProcessStats, Section, Sections};
 use dynomite_base::{Registry, Stats, lock};
-use dynomite_cluster::PeerRegistry;
+use dynomite_cluster::{PeerRegistry, Seed};
 use dynomite_replication::MemberJobs;
 pub use dynomite_replication::healing::healer::ComparisonJob;
 pub use dynomite_replication::healing::pass::RackName;
@@ -60,6 +64,12 @@ pub trait Ring: Send + Sync {
     fn release(&self, peer: PeerId) -> Option<Release>;
     /// Makes this node a member again after its removal. Blocks. The error says why it stays as it is.
     fn readmit(&self) -> Result<(), String>;
+    /// Lets a new node connect and join. The error says why it cannot.
+    fn introduce(&self, seed: &Seed) -> Result<(), String>;
+    /// Keeps a node that has left from coming back. Returns false if no former member has this address.
+    fn remove_former(&self, name: &str) -> bool;
+    /// Returns the addresses of the nodes that are named, and are no members yet.
+    fn unconfirmed(&self) -> Vec<String>;
 }
 
 /// Keeps replicas equal, which the daemon implements.
@@ -79,6 +89,11 @@ pub trait Heal: Send + Sync {
 pub trait Service: Send + Sync {
     /// Reads the configuration again. Blocks. The errors say why everything stays as it was.
     fn reload(&self) -> Result<Vec<Difference>, Vec<String>>;
+    /// Compares the configuration file with the options in use, and changes nothing. Blocks.
+    fn pending(&self) -> api::Pending;
+    fn credentials(&self) -> api::Credentials;
+    /// Returns when the certificates of each option expire.
+    fn expiries(&self) -> Vec<(&'static str, dynomite_tls::Expiry)>;
     /// Sets options until the next restart, each with its name. The error says why all stay as they were.
     fn set(&self, options: &[(String, String)]) -> Result<(), String>;
     /// Asks the datastore. Blocks.
@@ -139,6 +154,7 @@ pub struct Admin {
     pub service: Option<Arc<dyn Service>>,
     pub health: dashboard::health::HealthCache,
     pub history: dashboard::history::SampleRing,
+    pub vitals: vitals::Vitals,
 }
 
 /// How long a node that was just started waits for its peers before it asks for clients. Writes above `dc_one` would fail.
@@ -184,7 +200,9 @@ impl Admin {
             "0 while this node cannot connect to its datastore, or is refused",
             (!self.is_datastore_away()).into(),
         );
-        self.sections.iter().flat_map(|part| part.sections()).chain([datastore]).collect()
+        self.vitals.describe_datastore(&mut datastore);
+        let own = [datastore].into_iter().chain(vitals::certificates(self)).chain(self.vitals.check());
+        self.sections.iter().flat_map(|part| part.sections()).chain(own).collect()
     }
 
     fn process(&self) -> ProcessStats {
@@ -213,5 +231,6 @@ fn admin() -> Admin {
         service: None,
         health: Default::default(),
         history: Default::default(),
+        vitals: Default::default(),
     }
 }

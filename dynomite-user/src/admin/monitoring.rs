@@ -9,7 +9,7 @@ use dynomite_base::stats::hot_keys::{HotKey, SAMPLED};
 use dynomite_base::stats::metrics::{self, MetricsFormat};
 use dynomite_base::stats::render::{self, Section};
 use dynomite_base::stats::slow_log::{SlowLogEntry, SlowLogKind};
-use dynomite_base::{Histogram, Stat, moment};
+use dynomite_base::{Histogram, Stage, Stat, moment};
 use dynomite_ring::{Node, Topology};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -53,6 +53,7 @@ pub fn prometheus(admin: &Admin, request: &HttpRequest) -> Handled {
     } else {
         MetricsFormat::Text
     };
+    admin.vitals.on_scrape();
     let (sections, with_legacy) = (admin.sections(), admin.access.rules().legacy_metrics);
     let text = metrics::metrics(&admin.registry, &admin.identity, &admin.process(), &sections, format, with_legacy);
     compressed(HttpReply::new(format.content_type(), text), request)
@@ -129,6 +130,8 @@ fn requests(admin: &Admin, kinds: &[SlowLogKind], most: usize) -> Vec<api::SlowR
         client: entry.client,
         request_bytes: entry.request_bytes,
         reply_bytes: entry.reply_bytes,
+        slowest_stage: entry.stages.longest().map(|stage| stage.name().to_owned()),
+        stages: entry.stages.longest().map(|_| entry.stages.to_string()),
     };
     entries.into_iter().take(most).map(value).collect()
 }
@@ -226,12 +229,17 @@ fn log(sections: &[Section]) -> Map<String, Value> {
 pub(super) fn latency(admin: &Admin) -> api::Latency {
     let (registry, epoch) = (&admin.registry, admin.registry.resets());
     let of = |histogram| registry.summary(histogram).counts().to_vec();
+    let time_of_stage = |stage: Stage| api::StageTime {
+        stage: stage.name().to_owned(),
+        seconds: registry.distribution(stage.histogram()).sum as f64 / 1e6,
+    };
     api::Latency {
         epoch,
         limits: histogram::OFFSETS.to_vec(),
         read: of(Histogram::latency_read),
         write: of(Histogram::latency_write),
         datastore: of(Histogram::server_latency),
+        stages: Stage::ALL.map(time_of_stage).into(),
     }
 }
 
@@ -345,6 +353,7 @@ mod tests {
         let admin = admin();
         admin.registry.thresholds.set(1000, 100);
         let entry = |at, micros, reply_bytes| SlowLogEntry {
+            stages: Default::default(),
             at,
             micros,
             command: "get",

@@ -1,7 +1,7 @@
 //! `dynomite admin rebalance`: shows the moves that even out the ring, and carries them out with `move` and `cleanup`.
 //! It keeps no state, and asks the members again before each step. `plan` chooses the moves.
 
-mod plan;
+pub(super) mod plan;
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use self::plan::{RING, Rack};
 use super::client::{self, Operator};
 use super::status::{self, MemberRow};
-use super::{api, rolling};
+use super::{api, memory, rolling};
 use crate::progress::Progress;
 
 const POLL_PERIOD: Duration = Duration::from_millis(250);
@@ -25,7 +25,7 @@ const BAR_WIDTH: usize = 24;
 
 /// Returns the plan for these members, which are in the order of their racks.
 pub fn plan(members: &[MemberRow]) -> api::Rebalance {
-    let racks: Vec<&[MemberRow]> = members.chunk_by(shares_rack).collect();
+    let racks: Vec<&[MemberRow]> = members.chunk_by(MemberRow::shares_rack).collect();
     let layout = |rack: &&[MemberRow]| -> Rack { rack.iter().map(|member| sorted(&member.tokens)).collect() };
     // Keys that a node no longer owns can only raise its estimate.
     let estimate =
@@ -55,7 +55,12 @@ pub fn plan(members: &[MemberRow]) -> api::Rebalance {
     if is_plain && !moves.is_empty() && racks.len() > 1 {
         notes.push("The cluster has plain replication, so a failure during a move can lose writes.".to_owned());
     }
+    notes.extend(memory::shortage(members, &steps(&moves)).map(|why| format!("The plan needs more memory: {why}.")));
     api::Rebalance { moves, notes }
+}
+
+pub fn steps(moves: &[api::Move]) -> Vec<memory::Step> {
+    moves.iter().map(|one| (one.node.clone(), one.tokens.clone())).collect()
 }
 
 pub fn text(plan: &api::Rebalance) -> String {
@@ -80,10 +85,6 @@ fn log_of(member: &MemberRow) -> Option<&api::LogStatus> {
     member.report.as_ref()?.figures.log.as_ref()
 }
 
-fn shares_rack(one: &MemberRow, other: &MemberRow) -> bool {
-    (&one.datacenter, &one.rack) == (&other.datacenter, &other.rack)
-}
-
 fn sorted(tokens: &[u32]) -> Vec<u32> {
     let mut tokens = tokens.to_vec();
     tokens.sort_unstable();
@@ -100,19 +101,23 @@ fn jobs(members: &[MemberRow]) -> impl Iterator<Item = (&MemberRow, &api::Job)> 
 
 /// Describes a member that still expects a node.
 fn unstarted(members: &[MemberRow]) -> Option<String> {
-    let member =
-        members.iter().find(|member| member.report.as_ref().is_some_and(|report| report.figures.unconfirmed > 0))?;
-    Some(format!("the seeds of {} name a node that is no member; start it, or remove it there", member.address()))
+    let reports = members.iter().filter_map(|member| Some((member, member.report.as_ref()?)));
+    let (member, report) = reports.into_iter().find(|(_, report)| report.figures.unconfirmed > 0)?;
+    let node = report.server.unconfirmed.first().map_or("a node", String::as_str);
+    Some(format!(
+        "{} expects {node}, which is no member; start it, or remove it from the seeds there",
+        member.address()
+    ))
 }
 
 /// A rebalance in progress.
 pub struct Run<'a> {
-    host: &'a str,
-    port: u16,
+    pub(super) host: &'a str,
+    pub(super) port: u16,
     operator: &'a Operator,
-    progress: Progress,
+    pub(super) progress: Progress,
     /// The steps that are done, and all steps.
-    steps: (usize, usize),
+    pub(super) steps: (usize, usize),
 }
 
 impl<'a> Run<'a> {
@@ -131,36 +136,41 @@ impl<'a> Run<'a> {
     pub async fn apply(&mut self, mut members: Vec<MemberRow>, mut tell: impl FnMut(&str)) -> Result<(), String> {
         while let [one, later @ ..] = &plan(&members).moves[..] {
             self.steps.1 = self.steps.0 + later.len() + 2;
-            let forgets = |member: &&MemberRow| member.report.as_ref().is_none_or(|report| !report.server.keeps_state);
-            if let Some(member) = members.iter().find(forgets) {
-                return Err(format!(
-                    "{} would forget the new tokens: it needs this release and a hints_directory",
-                    member.address()
-                ));
-            }
-            let is_young = |member: &MemberRow| {
-                member.report.as_ref().is_some_and(|report| report.figures.uptime_secs < UPTIME_SECONDS)
-            };
-            let find = |members: &[MemberRow]| members.iter().find(|member| member.address() == one.node).cloned();
-            let Some(member) = find(&members).filter(|member| !is_young(member)) else {
-                members = self.until_at_rest(|_| None).await?;
-                continue;
-            };
-            self.change(&member, &["move", &listed(&one.tokens)]).await?;
-            let has_moved =
-                |members: &[MemberRow]| find(members).is_some_and(|member| sorted(&member.tokens) == one.tokens);
-            members = self
-                .until_at_rest(|members| (!has_moved(members)).then(|| format!("{} has not moved", one.node)))
-                .await?;
-            // A node that gets a range back must not find its old keys there.
-            members = self.clean_up(members.iter().filter(|other| shares_rack(other, &member))).await?;
-            self.steps.0 += 1;
-            self.progress.clear();
+            members = self.relocate(&members, &one.node, &one.tokens).await?;
             tell(&format!("{}/{}  {} has moved", one.datacenter, one.rack, one.node));
         }
         self.clean_up(members.iter()).await?;
         self.progress.clear();
         Ok(())
+    }
+
+    /// Gives one node other tokens, and returns the members afterwards.
+    pub(super) async fn relocate(
+        &mut self,
+        members: &[MemberRow],
+        address: &str,
+        tokens: &[u32],
+    ) -> Result<Vec<MemberRow>, String> {
+        let forgets = |member: &&MemberRow| member.report.as_ref().is_none_or(|report| !report.server.keeps_state);
+        if let Some(member) = members.iter().find(forgets) {
+            return Err(format!(
+                "{} would forget the new tokens: it needs this release and a state_directory",
+                member.address()
+            ));
+        }
+        let find = |members: &[MemberRow]| members.iter().find(|member| member.address() == address).cloned();
+        let member = find(members).ok_or_else(|| format!("{address} is no member"))?;
+        let uptime = member.report.as_ref().map_or(0, |report| report.figures.uptime_secs);
+        tokio::time::sleep(Duration::from_secs(UPTIME_SECONDS.saturating_sub(uptime))).await;
+        self.change(&member, &["move", &listed(tokens)]).await?;
+        let has_moved = |members: &[MemberRow]| find(members).is_some_and(|member| sorted(&member.tokens) == tokens);
+        let members =
+            self.until_at_rest(|members| (!has_moved(members)).then(|| format!("{address} has not moved"))).await?;
+        // A node that gets a range back must not find its old keys there.
+        let members = self.clean_up(members.iter().filter(|other| other.shares_rack(&member))).await?;
+        self.steps.0 += 1;
+        self.progress.clear();
+        Ok(members)
     }
 
     async fn clean_up(&mut self, members: impl Iterator<Item = &MemberRow>) -> Result<Vec<MemberRow>, String> {
@@ -182,7 +192,7 @@ impl<'a> Run<'a> {
     }
 
     /// Returns the members when no job runs, and neither the cluster nor `objection` has stood in the way for a while.
-    async fn until_at_rest(
+    pub(super) async fn until_at_rest(
         &mut self,
         objection: impl Fn(&[MemberRow]) -> Option<String>,
     ) -> Result<Vec<MemberRow>, String> {
@@ -231,7 +241,7 @@ impl<'a> Run<'a> {
         self.progress.show(|| format!("[{:<BAR_WIDTH$}] step {} of {all}; {what}", "#".repeat(filled), done + 1));
     }
 
-    async fn change(&self, member: &MemberRow, words: &[&str]) -> Result<String, String> {
+    pub(super) async fn change(&self, member: &MemberRow, words: &[&str]) -> Result<String, String> {
         let host = if member.is_asked { self.host } else { &member.host };
         let changed = client::change(host, self.port, words, self.operator).await;
         changed.map_err(|why| format!("{} has not begun its {}: {why}", member.address(), words[0]))

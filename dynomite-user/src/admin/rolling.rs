@@ -1,10 +1,10 @@
-//! `dynomite admin rolling-restart` and `check --wait`: the commands that wait until the whole cluster is healthy.
+//! `dynomite admin rolling-restart` and `reload --all`, which change one node after the other, and the wait for a healthy cluster.
 
 use std::time::{Duration, Instant};
 
-use super::check;
 use super::client::{self, Operator};
 use super::status::{self, MemberRow};
+use super::{api, check};
 
 const CHECK_PERIOD: Duration = Duration::from_millis(250);
 /// A lag that `check` still accepts ends within this time, or becomes a problem.
@@ -17,12 +17,14 @@ pub fn problems(members: &[MemberRow]) -> Option<String> {
     Some(check::judge(members)).filter(|check| !check.healthy).map(|check| check::text(&check))
 }
 
-/// Returns why no node may stop, join or move now. A full datastore and a certificate that expires are no obstacles,
-/// because such changes are their remedies.
+/// Returns why no node may stop, join or move now. A full or slow datastore and a certificate that expires are no
+/// obstacles, because such changes are their remedies. Neither is a node that has not joined yet.
 pub fn obstacle(members: &[MemberRow]) -> Option<String> {
     let mut members = members.to_vec();
     for report in members.iter_mut().filter_map(|member| member.report.as_mut()) {
         (report.datastore, report.server.certificates) = (None, Vec::new());
+        report.server.datastore_slow_seconds = 0;
+        report.newcomers.clear();
     }
     let behind = members.iter().find(|member| member.lag > Some(0));
     problems(&members).or_else(|| Some(format!("{} lacks writes\n", behind?.address())))
@@ -49,6 +51,7 @@ pub async fn until(
 pub async fn restart(host: &str, port: u16, operator: &Operator, mut tell: impl FnMut(&str)) -> Result<(), String> {
     let members =
         until(obstacle, (host, port), START_TIMEOUT).await.map_err(|why| format!("no node was restarted:\n{why}"))?;
+    check_files(&members, "restarted")?;
     for (done, member) in members.iter().enumerate() {
         let address = member.address();
         let stopped =
@@ -59,4 +62,51 @@ pub async fn restart(host: &str, port: u16, operator: &Operator, mut tell: impl 
         tell(&format!("{}/{}  {address} is restarted", member.datacenter, member.rack));
     }
     Ok(())
+}
+
+fn check_files(members: &[MemberRow], verb: &str) -> Result<(), String> {
+    let errors = members.iter().filter_map(|member| Some((member, member.report.as_ref()?.pending.errors.first()?)));
+    let errors: Vec<String> = errors.map(|(member, error)| format!("{}: {error}", member.address())).collect();
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("no node was {verb}, because a file is invalid:\n{}", errors.join("\n")))
+    }
+}
+
+/// Reloads all nodes, unless the file of one is invalid. `tell` gets a line for each.
+pub async fn reload(
+    members: &[MemberRow],
+    (host, port, operator): (&str, u16, &Operator),
+    mut tell: impl FnMut(&str),
+) -> Result<(), String> {
+    check_files(members, "reloaded")?;
+    let (mut failures, mut needs_restart) = (Vec::new(), false);
+    for member in members {
+        let reply = match (&member.report, member.is_asked) {
+            (None, _) => Err("its stats port does not answer".to_owned()),
+            (_, is_asked) => {
+                client::change(if is_asked { host } else { &member.host }, port, &["reload"], operator).await
+            }
+        };
+        match reply.map(|text| serde_json::from_str::<api::Reload>(&text).unwrap_or_default()) {
+            Ok(reload) => {
+                needs_restart |= !reload.needs_restart.is_empty();
+                let changes = [reload.changed, reload.needs_restart].concat().join("; ");
+                tell(&format!(
+                    "{}  {}",
+                    member.address(),
+                    if changes.is_empty() { "nothing has changed" } else { &changes }
+                ));
+            }
+            Err(why) => failures.push(format!("{}: {why}", member.address())),
+        }
+    }
+    if needs_restart {
+        tell("Some options need `dynomite admin rolling-restart`.");
+    }
+    match failures.len() {
+        0 => Ok(()),
+        count => Err(format!("{count} of {} nodes were not reloaded:\n{}", members.len(), failures.join("\n"))),
+    }
 }

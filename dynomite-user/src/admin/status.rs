@@ -7,6 +7,7 @@ mod members;
 mod table;
 mod units;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dynomite_cluster::seeds::florida::SEEDS_PATH;
@@ -15,7 +16,7 @@ use tokio::task::JoinSet;
 use self::figures::Figures;
 pub use self::members::{MemberRow, NodeReport};
 pub use self::units::{bytes, duration};
-use super::{check, client};
+use super::{api, check, client};
 
 /// Requests are counted for this time.
 const SAMPLE: Duration = Duration::from_secs(1);
@@ -63,7 +64,32 @@ pub async fn survey(host: &str, port: u16, counts_requests: bool) -> Result<Vec<
         }
     }
     members::add_lags(&mut members);
+    ask_newcomers(&mut members, port).await;
     Ok(members)
+}
+
+/// Asks the nodes that have not joined, because only they know why.
+async fn ask_newcomers(members: &mut [MemberRow], port: u16) {
+    let reports = members.iter().filter_map(|member| member.report.as_ref());
+    let addresses: BTreeSet<String> = reports.flat_map(|report| report.server.unconfirmed.clone()).collect();
+    let mut asked = JoinSet::new();
+    for address in addresses.into_iter().take(AT_ONCE) {
+        asked.spawn(async move {
+            let host = address.rsplit_once(':')?.0;
+            let ask = async {
+                let is_other = members::is_other_on_same_host(&get(host, port, SEEDS_PATH).await.ok()?, &address);
+                document::<api::Server>(host, port, "/v1/server").await.filter(|_| !is_other)
+            };
+            let server = tokio::time::timeout(DOWN_TIMEOUT, ask).await.ok()??;
+            Some((address, server))
+        });
+    }
+    for (address, server) in asked.join_all().await.into_iter().flatten() {
+        let mut reports = members.iter_mut().filter_map(|member| member.report.as_mut());
+        if let Some(report) = reports.find(|report| report.server.unconfirmed.contains(&address)) {
+            report.newcomers.insert(address, server);
+        }
+    }
 }
 
 /// `address`: that of the member's peer port. `None`: its stats port does not answer, or belongs to another node on the same host.
@@ -88,7 +114,22 @@ async fn report(host: &str, port: u16, address: &str, counts_requests: bool) -> 
     let ring = document(host, port, "/v1/ring").await.unwrap_or_default();
     let datastore = document(host, port, "/v1/datastore").await;
     let jobs = document(host, port, "/v1/jobs").await.unwrap_or_default();
-    Some(NodeReport { state, requests_per_second, kernel_percent, figures: second, server, ring, datastore, jobs })
+    let levels = document(host, port, "/v1/consistency").await;
+    let pending = document(host, port, "/v1/pending").await.unwrap_or_default();
+    let (figures, newcomers) = (second, BTreeMap::new());
+    Some(NodeReport {
+        state,
+        requests_per_second,
+        kernel_percent,
+        figures,
+        server,
+        ring,
+        datastore,
+        jobs,
+        levels,
+        pending,
+        newcomers,
+    })
 }
 
 /// `None`: the node does not have it, as earlier releases and C nodes.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use dynomite_base::stats::render;
 use dynomite_base::{Stat, epoch_millis};
+use dynomite_cluster::seeds::list;
 use dynomite_replication::MemberJobs;
 use dynomite_replication::commands::CleanupScope;
 use dynomite_ring::{ConsistencyLevel, Node, NodeState, PeerId, Release, Topology};
@@ -50,7 +51,28 @@ pub fn server(admin: &Admin, _: &HttpRequest) -> Handled {
         keeps_state: admin.control.members.verifier.profile().has_directory,
         limitation: admin.control.replication.mode.limitation(),
         certificates: admin.service.iter().flat_map(|service| service.certificates()).collect(),
+        unconfirmed: admin.ring.iter().flat_map(|ring| ring.unconfirmed()).collect(),
+        datastore_slow_seconds: admin.vitals.recent_slow_seconds(),
+        sentinel_names: sentinel_names(admin),
+        credentials: admin.service.as_ref().map(|service| service.credentials()).unwrap_or_default(),
     })
+}
+
+fn sentinel_names(admin: &Admin) -> String {
+    let settings = admin.control.switches.settings();
+    let given = settings.iter().find(|setting| setting.name == "sentinel_names").map(|setting| setting.shown());
+    given.filter(|names| !names.is_empty()).unwrap_or("mymaster").to_owned()
+}
+
+pub fn pending(admin: Arc<Admin>, _: HttpRequest) -> Awaited {
+    Box::pin(async move { done(read_pending(&admin).await?) })
+}
+
+async fn read_pending(admin: &Admin) -> Result<api::Pending, AccessDenial> {
+    let service = service(admin)?;
+    tokio::task::spawn_blocking(move || service.pending())
+        .await
+        .map_err(|error| AccessDenial::Impossible(error.to_string()))
 }
 
 pub fn datastore(admin: Arc<Admin>, _: HttpRequest) -> Awaited {
@@ -111,8 +133,14 @@ pub fn restart(admin: Arc<Admin>, _: HttpRequest) -> Awaited {
     Box::pin(async move {
         let answer = service(&admin)?.restart().await;
         let answer = answer.unwrap_or_else(|_| Err("the node is about to stop".to_owned()));
-        let pid = answer.map_err(AccessDenial::Impossible)?;
-        done(json!({ "pid": pid }))
+        match answer {
+            Ok(pid) => done(json!({ "pid": pid })),
+            // The new program may know further options, so only its failure makes the errors of the file count.
+            Err(why) => match read_pending(&admin).await?.errors.join("; ") {
+                errors if errors.is_empty() => Err(AccessDenial::Impossible(why)),
+                errors => Err(AccessDenial::Impossible(format!("{why}; the configuration is invalid: {errors}"))),
+            },
+        }
     })
 }
 
@@ -424,8 +452,19 @@ pub fn replace(admin: &Admin, request: &HttpRequest) -> Handled {
 }
 
 pub fn remove(admin: &Admin, request: &HttpRequest) -> Handled {
-    members(admin)?.remove(required(request, "node")?).map_err(AccessDenial::Impossible)?;
-    done(json!({ "removed": true, "next": "remove it from dyn_seeds and from the list of seeds" }))
+    let names = required(request, "node")?;
+    if admin.ring.as_ref().is_none_or(|ring| !ring.remove_former(names)) {
+        members(admin)?.remove(names).map_err(AccessDenial::Impossible)?;
+    }
+    done(json!({ "removed": true, "next": "remove it from dyn_seeds, or run `dynomite init DIRECTORY --remove HOST`" }))
+}
+
+pub fn introduce(admin: &Admin, request: &HttpRequest) -> Handled {
+    let ring = admin.ring.as_ref().ok_or_else(|| AccessDenial::Impossible("this node has no ring".to_owned()))?;
+    let list = list::parse(required(request, "node")?.as_bytes()).map_err(|_| AccessDenial::Argument)?;
+    let ([seed], []) = (&list.seeds[..], &list.refused[..]) else { return Err(AccessDenial::Argument) };
+    ring.introduce(seed).map_err(AccessDenial::Impossible)?;
+    done(json!({ "introduced": true, "next": "start that node within five minutes" }))
 }
 
 pub fn readmit(admin: Arc<Admin>, _: HttpRequest) -> Awaited {
@@ -446,7 +485,7 @@ fn moved(admin: &Admin) -> Handled {
     let next = match admin.control.members.verifier.profile().has_directory {
         true if admin.control.replication.mode.has_log() => "run `dynomite admin check --wait`",
         true => "run `dynomite admin check --wait`, and then `cleanup` on each node of this rack",
-        false => "this node has no hints_directory, so write its new tokens into its `tokens` and into every dyn_seeds",
+        false => "this node has no state_directory, so write its new tokens into its `tokens` and into every dyn_seeds",
     };
     done(json!({ "started": true, "next": next }))
 }

@@ -11,6 +11,7 @@ pub mod lookup;
 mod nodes;
 pub mod options;
 mod parse;
+mod passwords;
 mod problem;
 mod reference;
 mod secrets;
@@ -22,6 +23,7 @@ pub mod value;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_base::{ConfiguredAddress, HostPort, text_file};
@@ -33,6 +35,7 @@ use dynomite_tls::{Files, Migration};
 
 pub use check::check;
 pub use lookup::Lookup;
+pub use passwords::{PasswordFile, Passwords};
 pub use problem::{Invalid, Problem, located};
 pub use reference::reference;
 pub use value::{
@@ -68,6 +71,8 @@ pub struct Config {
     pub protocol: Protocol,
     pub requirepass: Option<String>,
     pub requirepass_file: Option<PathBuf>,
+    /// `read_secrets` puts it in the place of `requirepass_file`.
+    pub password_file: Option<Arc<PasswordFile>>,
     pub acl_file: Option<PathBuf>,
     pub acl_scripts: bool,
     /// Zero: no limit.
@@ -81,13 +86,15 @@ pub struct Config {
     pub fill_empty_datastore: bool,
     /// Port 0: that of `stats_listen`.
     pub join_after: Option<HostPort>,
+    /// Port 0: that of `dyn_listen`.
+    pub replaces: Option<HostPort>,
     /// 0: no limit.
     pub warm_time: Duration,
     pub replication: Replication,
     pub log_bytes_max: Option<usize>,
     pub log_disk_bytes_max: Option<u64>,
     /// `None`: hints are only in memory, unless systemd names a directory.
-    pub hints_directory: Option<PathBuf>,
+    pub state_directory: Option<PathBuf>,
     pub hints_bytes_max: usize,
     pub hints_age_max: Duration,
     pub heal_keys_per_second: Option<u32>,
@@ -263,6 +270,7 @@ impl Config {
             protocol: Protocol::Resp,
             requirepass: None,
             requirepass_file: None,
+            password_file: None,
             acl_file: None,
             acl_scripts: false,
             wrong_passwords_max: 0,
@@ -274,11 +282,12 @@ impl Config {
             prefer_unix_socket: false,
             fill_empty_datastore: false,
             join_after: None,
+            replaces: None,
             warm_time: Duration::ZERO,
             replication: Replication::Auto,
             log_bytes_max: None,
             log_disk_bytes_max: None,
-            hints_directory: None,
+            state_directory: None,
             hints_bytes_max: 64 << 20,
             hints_age_max: Duration::from_secs(3 * 3600),
             heal_keys_per_second: None,

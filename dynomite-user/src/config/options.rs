@@ -101,7 +101,9 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                  value starts with ${ and ends with }, and has no tag !literal.",
                 |config, value| config.requirepass = Some(value.text().to_owned());
             "requirepass_file" Path, Absent("/etc/dynomite/password"),
-                "A file of at most 64 KiB whose only line is requirepass.",
+                "A file of at most 64 KiB whose first line is requirepass. A second line `next: PASSWORD` adds a password \
+                 for a rotation. If the file changes and keeps one of its passwords, the node gives the new ones to its \
+                 datastore and its clients within two seconds: see docs/security.md.",
                 |config, value| config.requirepass_file = Some(value.text().into());
             "acl_file" Path, Absent("/etc/dynomite/users.acl"),
                 "The users of this node's clients, as in Redis' ACL file: see docs/security.md. A # at the start of a \
@@ -153,10 +155,13 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Fill a Redis that is empty at the start from a replica, before the node serves reads. Needs enable_gossip.",
                 |config, value| config.fill_empty_datastore = value.flag();
             "join_after" Text, Absent("node2.example.com"),
-                "A node without saved state starts only when `dynomite admin check` passes at this host, or \
-                 host:port of stats_listen. So new nodes join one at a time. The check never passes if that host started \
-                 with this node in its dyn_seeds.",
+                "A node that the cluster does not know yet starts only when `dynomite admin check` passes at this host, \
+                 or host:port of stats_listen. So new nodes join one at a time.",
                 |config, value| config.join_after = Some(advertised(value.text())?);
+            "replaces" Text, Absent("node3.example.com"),
+                "A node that the cluster does not know yet waits until the member at this host, or host:port of \
+                 dyn_listen, is down, and then takes its tokens. The option needs enable_gossip and state_directory.",
+                |config, value| config.replaces = Some(advertised(value.text())?);
             "warm_seconds" Count(1, 86_400), Is("300"),
                 "How long a joining memcached gets copies of the items that clients read, before it serves reads.",
                 |config, value| config.warm_time = Duration::from_secs(value.number());
@@ -171,11 +176,12 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "The size up to which the log's files keep entries for an absent replica. Unset: log_bytes_max if that is \
                 set, and otherwise 8 GB. The log never takes more than half of the room that its file system has for it.",
                 |config, value| config.log_disk_bytes_max = Some(value.number());
-            "hints_directory" Path, Absent("/var/lib/dynomite"),
+            "state_directory" Path, Absent("/var/lib/dynomite"),
                 "Where the node saves its log or hints, the members, their tokens and the cluster identity. Hints are \
                  saved within a second. If unset, the node uses systemd's StateDirectory=, or else only memory: a \
-                 stopping node then passes its hints to a peer, and a killed node loses them.",
-                |config, value| config.hints_directory = Some(directory(value.text())?);
+                 stopping node then passes its hints to a peer, and a killed node loses them. hints_directory is \
+                 another name for this option.",
+                |config, value| config.state_directory = Some(directory(value.text())?);
             "hints_bytes_max" Bytes(0, 1 << 40), Is("67108864"),
                 "The memory for hints, which name the keys whose writes a replica has missed. Beyond it, that replica \
                  is rebuilt. 0: no hints.",
@@ -464,5 +470,9 @@ pub fn rows() -> impl Iterator<Item = &'static OptionRow> {
 
 /// Returns the name that the table has for a key of a file.
 pub fn main_name(key: &str) -> &str {
-    if key == "stats_token_file" { "admin_token_file" } else { key }
+    match key {
+        "stats_token_file" => "admin_token_file",
+        "hints_directory" => "state_directory",
+        key => key,
+    }
 }

@@ -5,11 +5,9 @@ use std::path::Path;
 use dynomite_base::text_file;
 
 use super::nodes::LineOf;
+use super::passwords::{FILE_BYTES_MAX, PasswordFile};
 use super::problem::Problem;
 use super::{Config, LoadedConfig};
-
-/// A longer file is not a password.
-const FILE_BYTES_MAX: usize = 64 << 10;
 
 /// Refuses a secret that has both a value and a file.
 pub fn check(config: &Config, line: LineOf<'_>, problems: &mut Vec<Problem>) {
@@ -42,16 +40,17 @@ pub fn look_up(loaded: &mut LoadedConfig, problems: &mut Vec<Problem>) {
 impl Config {
     /// Reads the secrets that are in files. Returns keys with their errors.
     pub fn read_secrets(&mut self) -> Vec<(&'static str, String)> {
-        let secrets = [
-            ("requirepass_file", &mut self.requirepass, &mut self.requirepass_file),
-            ("admin_token_file", &mut self.admin_token, &mut self.admin_token_file),
-        ];
         let mut errors = Vec::new();
-        for (file_key, value, file) in secrets {
-            let Some(path) = file.take().filter(|_| value.is_none()) else { continue };
+        if let Some(path) = self.requirepass_file.take().filter(|_| self.requirepass.is_none()) {
+            match PasswordFile::open(path) {
+                Ok(file) => (self.requirepass, self.password_file) = (Some(file.in_use().current), Some(file.into())),
+                Err(why) => errors.push(("requirepass_file", why)),
+            }
+        }
+        if let Some(path) = self.admin_token_file.take().filter(|_| self.admin_token.is_none()) {
             match from_file(&path) {
-                Ok(secret) => *value = Some(secret),
-                Err(why) => errors.push((file_key, why)),
+                Ok(token) => self.admin_token = Some(token),
+                Err(why) => errors.push(("admin_token_file", why)),
             }
         }
         errors

@@ -76,6 +76,10 @@ impl LoadedConfig {
             let is_secret = matches!(row.kind, OptionKind::Secret);
             settings.push(Setting::new(name, value, origin, is_secret, row.live.is_some()));
         });
+        // Programs ask for the option by its first name.
+        let mut renamed = settings.iter().find(|setting| setting.name == "state_directory").cloned();
+        renamed.iter_mut().for_each(|setting| "hints_directory".clone_into(&mut setting.name));
+        settings.extend(renamed);
         settings
     }
 }

@@ -40,11 +40,16 @@ pub fn look_up(loaded: &LoadedConfig, problems: &mut Vec<Problem>) -> Option<Pro
 impl Config {
     /// Reads the users of clients.
     pub fn load_users(&self) -> Result<Users, String> {
-        let password = self.requirepass.as_deref();
-        let Some(path) = &self.acl_file else { return Ok(Users::open(password)) };
+        let passwords = self.passwords();
+        let terms = AclSettings {
+            password: passwords.as_ref().map(|passwords| passwords.current.as_str()),
+            next_password: passwords.as_ref().and_then(|passwords| passwords.next.as_deref()),
+            trusts_scripts: self.acl_scripts,
+        };
+        let Some(path) = &self.acl_file else { return Ok(Users::of_settings(terms)) };
         let text = text_file::read(path, FILE_BYTES_MAX).map_err(|why| format!("{} {why}", path.display()))?;
         let text = with_passwords(&text).map_err(|why| format!("{}: {why}", path.display()))?;
-        Users::parse(&text, AclSettings { password, trusts_scripts: self.acl_scripts }).map_err(|lines| {
+        Users::parse(&text, terms).map_err(|lines| {
             let lines: Vec<String> = lines.iter().map(|line| format!("line {}: {}", line.number, line.why)).collect();
             format!("{}: {}", path.display(), lines.join("; "))
         })

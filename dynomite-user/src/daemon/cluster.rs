@@ -4,17 +4,16 @@
 
 mod environment;
 mod gossip;
+mod operator;
 mod ranges;
 mod removals;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use dynomite_base::log::shown;
-use dynomite_base::stats::render::{Section, Sections};
 use dynomite_base::{Clock, Registry, Stat, Stats, epoch_millis, lock};
 use dynomite_cluster::publish::publish;
 use dynomite_cluster::seeds::list;
@@ -22,25 +21,27 @@ use dynomite_cluster::{
     ClaimRefusal, Consumers, MemberList, MemberReports, Membership, Observed, OperatorDecision, PeerRegistry, Resolver,
     RingKnowledge, Seed,
 };
-use dynomite_protocol::Database;
 use dynomite_proxy::connection::peers::member;
 use dynomite_replication::commands::SETTLED;
 use dynomite_replication::ranges::takes_writes;
 use dynomite_replication::{ClusterEnvironment, MemberSettings};
 use dynomite_ring::{NODES_MAX, Node, NodeState, PeerId, Place, Release, Token, Topology};
+use dynomite_state::identity::address_of;
 use dynomite_state::{Change, Control, GossipInbox, MissingData, PeerDirectory as _, PeerStatus, ReceivedGossip};
 use dynomite_tls::PeerTls;
 use tokio::sync::{Notify, mpsc};
 
 use self::gossip::Gossip;
+pub use self::gossip::ask_for_table;
 use self::removals::RemovalFollower;
+use super::former_members::FormerMembers;
 use super::handover::predecessors::PredecessorLinks;
 use super::kernel::Kernel;
 use super::members_file::MembersFile;
 use super::moves::Moves;
 use super::ring_file::{self, RingRole};
+use super::seeds::Seeds;
 use super::{identity, members, state_file};
-use crate::admin::Ring;
 use crate::config::Config;
 use crate::event_loop::{ControlMessage, Mailbox};
 use crate::log_writer::Inbox;
@@ -78,6 +79,7 @@ pub struct Cluster {
     /// Seeds that an operator has removed from the configuration. The next list of seeds takes them out of the ring.
     pub unlisted: Mutex<Vec<Seed>>,
     pub members_file: Option<MembersFile>,
+    pub former: Mutex<FormerMembers>,
     pub moves: Arc<Mutex<Moves>>,
     pub predecessors: Arc<PredecessorLinks>,
     /// False: this process replaces one that served until now.
@@ -102,7 +104,8 @@ pub struct ClusterChannels {
     saved_ring: Mutex<Option<(u64, Option<RingRole>)>>,
     /// Hosts that have connected to the peer port, and may be C nodes.
     callers: Mutex<BTreeSet<IpAddr>>,
-    unconfirmed: AtomicUsize,
+    /// The addresses of the nodes that are named, and are no members yet.
+    unconfirmed: Mutex<BTreeSet<String>>,
     reports: Mutex<MemberReports>,
     /// `None` until the datastore has answered. The lock is held while the node lifts its removal.
     found_at_start: Mutex<Option<removals::FoundAtStart>>,
@@ -117,14 +120,12 @@ pub struct ClusterChannels {
 pub type SeedLists = mpsc::Sender<Vec<Seed>>;
 
 impl Cluster {
-    /// Starts to follow the cluster's members. `received`: the other end of `inbox`. `provided`: the first list of the seed provider, or
-    /// the saved members. `removed`: the seeds that are left out of the first ring.
+    /// Starts to follow the cluster's members. `received`: the other end of `inbox`.
     pub fn follow(
         self: &Arc<Self>,
         runtime: &tokio::runtime::Runtime,
         received: mpsc::Receiver<ReceivedGossip>,
-        (provided, removed): (&[Seed], &[Seed]),
-        list: MemberList,
+        seeds: &Seeds,
     ) -> SeedLists {
         let (seed_lists, receiver) = mpsc::channel(SEED_LISTS_MAX);
         let weak = Arc::downgrade(self);
@@ -135,15 +136,17 @@ impl Cluster {
         });
         let advertised = self.settings.advertised.clone();
         let mut membership = Membership::new(self.shown().clone(), (advertised.host, advertised.port));
+        let nodes = |seeds: &[Seed]| seeds.iter().map(|seed| members::node(&self.config, seed)).collect();
         if self.inbox.is_some() {
-            membership.confirm_seeds(provided.iter().map(|seed| members::node(&self.config, seed)).collect());
+            membership.confirm_seeds(nodes(&self.config.seeds[seeds.of_file..]));
         }
-        membership.add_removed_seeds(removed.iter().map(|seed| members::node(&self.config, seed)).collect());
+        membership.add_removed_seeds(nodes(&seeds.removed));
+        membership.add_former_seeds(nodes(&seeds.departed));
         if state_file::path(&self.config, ring_file::PREFIX).is_some_and(|path| !path.exists()) {
             membership.doubt_own_place();
         }
         runtime.spawn(identity::keep_saved(self.config.clone(), self.control.members.verifier.clone()));
-        runtime.spawn(self.clone().run(membership, list, receiver, received));
+        runtime.spawn(self.clone().run(membership, seeds.list, receiver, received));
         seed_lists
     }
 
@@ -250,7 +253,7 @@ impl Cluster {
             *lock(&self.news.replaced) = membership.replaced().cloned();
             let topology = membership.topology().clone();
             self.news.is_listed.store(membership.is_listed(), Ordering::Relaxed);
-            self.news.unconfirmed.store(membership.unconfirmed().len(), Ordering::Relaxed);
+            *lock(&self.news.unconfirmed) = membership.unconfirmed().map(address_of).collect();
             let is_changed = topology.epoch() != in_use;
             if is_changed {
                 self.dismiss_predecessors(&topology).await;
@@ -455,54 +458,6 @@ pub fn epoch_seconds() -> u64 {
     epoch_millis() / 1000
 }
 
-impl Ring for Cluster {
-    fn release(&self, peer: PeerId) -> Option<Release> {
-        if peer == PeerId::SELF {
-            return Some(self.own_release());
-        }
-        let node = self.shown().node(peer)?.clone();
-        *lock(&self.peer_registry.find(&node.host, node.port)?.release)
-    }
-
-    fn topology(&self) -> Arc<Topology> {
-        self.shown().clone()
-    }
-
-    fn token(&self, key: &[u8]) -> Token {
-        self.config.partitioner.token(Database::of_name(key).1)
-    }
-
-    fn readmit(&self) -> Result<(), String> {
-        self.lift_removal().map_err(|why| why.to_string())
-    }
-}
-
-impl Sections for Cluster {
-    fn sections(&self) -> Vec<Section> {
-        let mut section = Section::new("membership");
-        section.gauge("state", "1 for the state of this node", 1);
-        section.labelled("state", self.control.node.state().name());
-        let unconfirmed = self.news.unconfirmed.load(Ordering::Relaxed) as u64;
-        section.gauge("unconfirmed", "nodes that others name, and that have no range yet", unconfirmed);
-        let mut refusals = BTreeMap::new();
-        for refusal in self.control.members.verifier.refusals(self.clock.now()) {
-            refusals.entry(refusal.address).or_insert(refusal.mismatch);
-        }
-        if !refusals.is_empty() {
-            let is_excluded = self.control.fence.is_excluded();
-            section.gauge("excluded", "1 while the cluster refuses this node", is_excluded.into());
-            section.gauge("mismatches", "nodes with which links are refused in the handshake", refusals.len() as u64);
-        }
-        for (address, mismatch) in refusals {
-            section.text("mismatch", "why links with this node are refused", mismatch.to_string());
-            section.labelled("peer", shown(&address));
-            section.rare();
-        }
-        super::log::own_keys::report(self, &mut section);
-        vec![section]
-    }
-}
-
 impl Consumers for Cluster {
     fn hold_kernel(&self) {
         self.kernel.hold();
@@ -534,10 +489,12 @@ impl Consumers for Cluster {
     }
 
     fn change_view(&self, topology: &Arc<Topology>) {
+        let before = self.shown().clone();
+        lock(&self.former).note(&before, topology);
         if let Some(file) = self.members_file.as_ref().filter(|_| self.control.fence.knows_ring()) {
-            file.save(topology);
+            file.save(topology, &lock(&self.former));
         }
-        let before = std::mem::replace(&mut *self.shown(), topology.clone());
+        *self.shown() = topology.clone();
         lock(&self.moves).note(&before, topology);
         self.show();
     }

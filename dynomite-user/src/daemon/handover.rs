@@ -212,7 +212,10 @@ impl Starting {
                 let ended = self.child.as_mut().and_then(|child| child.wait().ok());
                 let ended = ended.map_or_else(String::new, |status| format!(" ({status})"));
                 let why = match error.kind() {
-                    io::ErrorKind::UnexpectedEof => "its log says why".to_owned(),
+                    // A process that finds an error in its configuration ends before it takes the sockets.
+                    io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
+                        "its log says why".to_owned()
+                    }
                     _ => error.to_string(),
                 };
                 Err(format!("the new process did not start serving{ended}: {why}"))

@@ -1,5 +1,6 @@
 //! Saves the members that a node knows from gossip. If its seeds are down at its next start, it would otherwise have to wait for them.
 //! Owns: the file. It has the format of `dyn_seed_file`, and counts like the first list of a seed provider: members correct it.
+//! Its comments name the former members.
 
 use std::path::PathBuf;
 
@@ -7,6 +8,7 @@ use dynomite_cluster::Seed;
 use dynomite_cluster::seeds::list;
 use dynomite_ring::Topology;
 
+use super::former_members::FormerMembers;
 use super::{members, state_file};
 use crate::config::Config;
 
@@ -24,11 +26,11 @@ impl MembersFile {
     }
 
     /// `None`: there is no file. The error says why it cannot be used.
-    pub fn load(&self) -> Result<Option<Vec<Seed>>, String> {
+    pub fn load(&self) -> Result<Option<(Vec<Seed>, FormerMembers)>, String> {
         // Version 1 has no checksum, but the end of its last line shows whether it is cut. An empty file may be cut, too.
         let is_of_version_1 = |text: &str| !text.starts_with('#') && text.ends_with('\n');
         let parse = |text: String| match list::parse(text.as_bytes()) {
-            Ok(list) if list.refused.is_empty() => Ok(list.seeds),
+            Ok(list) if list.refused.is_empty() => Ok((list.seeds, FormerMembers::parse(&text))),
             Ok(list) => {
                 Err(format!("{} has entries that cannot be read: {}", self.path.display(), list.refused.join("; ")))
             }
@@ -43,13 +45,13 @@ impl MembersFile {
                     .iter()
                     .all(|token| self.configured.holder(&seed.datacenter, &seed.rack, *token).is_none())
         };
-        Ok(saved.map(|saved| saved.into_iter().filter(is_free).collect()))
+        Ok(saved.map(|(saved, former)| (saved.into_iter().filter(is_free).collect(), former)))
     }
 
-    pub fn save(&self, topology: &Topology) {
+    pub fn save(&self, topology: &Topology, former: &FormerMembers) {
         let learned = topology.nodes().filter(|(_, node)| self.configured.find(&node.host, node.port).is_none());
         let text: String = learned.map(|(_, node)| list::entry(&node.host, node.port, node) + "\n").collect();
-        if let Err(error) = state_file::save(&self.path, &text) {
+        if let Err(error) = state_file::save(&self.path, &(text + &former.text())) {
             tracing::warn!("the members are not saved in {}: {error}", self.path.display());
         }
     }

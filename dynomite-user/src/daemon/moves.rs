@@ -10,6 +10,7 @@ use dynomite_cluster::Seed;
 use dynomite_cluster::seeds::{environment, list};
 use dynomite_ring::{PeerId, Token, Topology, tokens_of};
 
+use super::arrival::KnownPlace;
 use super::{ring_file, state_file};
 use crate::config::{Config, advertise};
 
@@ -61,16 +62,39 @@ impl Moves {
         let has_saved_ring = state_file::path(config, ring_file::PREFIX).is_some_and(|path| path.exists());
         let histories = loaded.ok().flatten().unwrap_or_default();
         let moves = Moves { path, own_address: advertise::address(config, &environment).to_string(), histories };
-        if has_saved_ring {
-            return moves;
+        if !has_saved_ring {
+            moves.correct(config);
         }
-        if let Some(tokens) = moves.present(OWN, &config.tokens) {
+        moves
+    }
+
+    fn correct(&self, config: &mut Config) {
+        if let Some(tokens) = self.present(OWN, &config.tokens) {
             tracing::info!("this node has moved, and keeps the tokens {}", list::text(tokens));
             config.file_token = config.file_token.or(config.tokens.first().copied());
             config.tokens = tokens.to_vec();
         }
-        config.seeds = moves.corrected(config.seeds.clone(), config);
-        moves
+        config.seeds = self.corrected(config.seeds.clone(), config);
+    }
+
+    /// Takes the moves that the cluster has made since this node's files were written. `listed`: the seeds in those files.
+    pub fn adopt(&mut self, place: &KnownPlace, listed: &[Seed], config: &mut Config) {
+        let of_seed = |seed: &Seed| {
+            let is_same_member = |one: &&Seed| {
+                (one.address(), &one.datacenter, &one.rack) == (seed.address(), &seed.datacenter, &seed.rack)
+            };
+            Some((
+                seed.address().to_string(),
+                vec![place.others.iter().find(is_same_member)?.tokens.clone(), seed.tokens.clone()],
+            ))
+        };
+        let own = (OWN.to_owned(), vec![place.tokens.clone(), config.tokens.clone()]);
+        let moved = listed.iter().filter_map(of_seed).chain([own]).filter(|(_, lists)| !is_same(&lists[0], &lists[1]));
+        self.histories.extend(moved);
+        if !self.histories.is_empty() {
+            self.save();
+        }
+        self.correct(config);
     }
 
     /// `None`: these tokens are not outdated.
@@ -115,10 +139,16 @@ impl Moves {
             history.splice(..0, [node.tokens.clone(), old.tokens.clone()]);
             has_news = true;
         }
+        if has_news {
+            self.save();
+        }
+    }
+
+    fn save(&self) {
         let line = |(address, history): (&String, &Vec<Vec<Token>>)| {
             history.iter().fold(address.clone(), |line, tokens| line + " " + &list::text(tokens)) + "\n"
         };
-        if let Some(path) = self.path.as_ref().filter(|_| has_news)
+        if let Some(path) = &self.path
             && let Err(error) = state_file::save(path, &self.histories.iter().map(line).collect::<String>())
         {
             tracing::warn!("the new tokens are not saved in {}: {error}", path.display());
@@ -147,7 +177,7 @@ mod tests {
              tokens: {own}\n  dyn_seeds: [127.0.0.2:8101:r:d:{}, 127.0.0.3:8101:s:d:{}]\n",
             seeds[0], seeds[1]
         );
-        Config { hints_directory: Some(directory.into()), ..crate::config::check(&text).unwrap().config }
+        Config { state_directory: Some(directory.into()), ..crate::config::check(&text).unwrap().config }
     }
 
     #[test]

@@ -18,9 +18,10 @@ use super::healing::HealerThread;
 use super::reload::{InUse, Reloader};
 use super::signals::ProcessRequests;
 use super::start::RunningNode;
-use super::{Components, reload};
+use super::{Components, passwords, reload};
+use crate::admin::client::{ADMIN_TOKEN, Operator};
 use crate::admin::dashboard::{health, history};
-use crate::admin::{self, AccessControl, Admin, Service};
+use crate::admin::{self, AccessControl, Admin, Service, vitals};
 use crate::config::Config;
 use crate::net::listener::ListenerRole;
 
@@ -52,8 +53,10 @@ pub fn create_admin(
             has_redis: config.protocol == dynomite_protocol::Protocol::Resp && !options.embedded_datastore,
             in_use: Mutex::new(in_use),
             orders,
+            rotation: Mutex::default(),
         })
     });
+    service.iter().cloned().try_for_each(passwords::follow)?;
     let command_counts = Arc::new(CommandCounts { registry: registry.clone(), protocol: config.protocol });
     let mut admin = Admin {
         access,
@@ -73,6 +76,7 @@ pub fn create_admin(
         service: service.clone().map(|service| service as Arc<dyn Service>),
         health: health::HealthCache::default(),
         history: history::SampleRing::default(),
+        vitals: vitals::Vitals::default(),
     };
     admin.sections.extend(log.iter().map(|log| log.shown.clone() as _));
     Ok((Arc::new(admin), service))
@@ -96,6 +100,7 @@ pub fn serve(
     tokio::spawn(parts.resolver.clone().run());
     tokio::spawn(clockwork(parts.registry.clone()));
     tokio::spawn(history::record(admin.clone(), parts.kernel.clone()));
+    tokio::spawn(vitals::follow(admin.clone(), listener.local_addr()?));
     tokio::spawn(health::follow(admin.clone(), listener.local_addr()?));
     let (notifier, mailboxes, status) = (parts.notifier.clone(), node.workers.mailboxes(), status(parts, &admin));
     tokio::spawn(async move { notifier.follow(mailboxes, status).await });
@@ -177,4 +182,11 @@ pub fn listen(
     socket.listen(backlog)?;
     socket.set_nonblocking(true)?;
     tokio::net::TcpListener::from_std(TcpListener::from(socket))
+}
+
+/// Returns the credentials for the stats ports in a configuration whose secrets are read. `ADMIN_TOKEN` replaces its token.
+pub fn operator_of(config: &Config) -> Result<Operator, String> {
+    let tls = (!config.stats_tls.are_absent()).then(|| dynomite_tls::operators::client(&config.stats_tls));
+    let token = std::env::var(ADMIN_TOKEN).ok().or_else(|| config.admin_token.clone());
+    Ok(Operator { token, tls: tls.transpose().map_err(|why| format!("stats_tls: {why}"))? })
 }

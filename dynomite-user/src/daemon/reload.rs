@@ -13,15 +13,16 @@ use dynomite_tls::OperatorTls;
 use tokio::sync::oneshot;
 
 use super::cluster::{Cluster, SeedLists};
+use super::passwords::{RotationReport, SharedReport};
 use super::signals::{ProcessRequest, ProcessRequests};
 use super::workers::SettingsSource;
 use super::{conversation, members};
 use crate::admin::{AccessControl, AccessRules, Authority, LegacyChanges, Names, Service, api};
-use crate::config::{Config, LoadedConfig, LogFormat, StatsLegacy};
+use crate::config::{self, Config, LoadedConfig, LogFormat, StatsLegacy};
 use crate::event_loop::{ControlMessage, Mailbox};
 
-/// Reads the file and the command line again. Returns every problem, with its place in the file.
-pub type ConfigLoader = Arc<dyn Fn() -> (LoadedConfig, Vec<String>) + Send + Sync>;
+/// Reads the file and the command line again. Returns every error and every warning, with its place in the file.
+pub type ConfigLoader = Arc<dyn Fn() -> (LoadedConfig, [Vec<String>; 2]) + Send + Sync>;
 
 pub struct Reloader {
     pub examine: ConfigLoader,
@@ -38,6 +39,7 @@ pub struct Reloader {
     pub has_redis: bool,
     pub in_use: Mutex<InUse>,
     pub orders: ProcessRequests,
+    pub(super) rotation: SharedReport,
 }
 
 pub struct InUse {
@@ -50,6 +52,14 @@ impl Reloader {
     /// Returns the configuration in use.
     pub fn config(&self) -> Config {
         lock(&self.in_use).config.clone()
+    }
+
+    /// Lets the passwords in use count for clients, and for new connections to the datastore. The error is that of `acl_file`.
+    pub(super) fn use_passwords(&self) -> Result<(), String> {
+        let in_use = lock(&self.in_use);
+        self.control.accounts.replace_users(in_use.config.load_users()?);
+        self.apply(&in_use.config, &[]);
+        Ok(())
     }
 
     /// Lets these options take effect as they are in `config`.
@@ -100,7 +110,8 @@ pub fn rules(config: &Config, host_name: &str, tls: Option<Arc<OperatorTls>>) ->
 
 impl Service for Reloader {
     fn reload(&self) -> Result<Vec<Difference>, Vec<String>> {
-        let (loaded, problems) = (self.examine)();
+        let (loaded, [problems, warnings]) = (self.examine)();
+        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         if !problems.is_empty() {
             problems.iter().for_each(|problem| tracing::error!("reload: {problem}"));
             tracing::error!("reload: the configuration is invalid, the node goes on with the one it has");
@@ -108,7 +119,8 @@ impl Service for Reloader {
         }
         let mut in_use = lock(&self.in_use);
         let file = loaded.settings();
-        let differences = differences(&in_use.file, &file);
+        let differences = in_use.differences(&loaded);
+        lock(&self.rotation).unsaved = None;
         let live: Vec<&str> =
             differences.iter().filter(|one| one.after.is_live).map(|one| one.after.name.as_str()).collect();
         let seeds_before = in_use.config.seeds.clone();
@@ -135,6 +147,27 @@ impl Service for Reloader {
             false => differences.iter().for_each(|difference| tracing::info!("reload: {difference}")),
         }
         Ok(differences)
+    }
+
+    fn pending(&self) -> api::Pending {
+        let (loaded, [errors, _]) = (self.examine)();
+        let differences = if errors.is_empty() { lock(&self.in_use).differences(&loaded) } else { Vec::new() };
+        let names = |is_live: bool| {
+            let options = differences.iter().map(|difference| &difference.after);
+            options.filter(|option| option.is_live == is_live).map(|option| option.name.clone()).collect()
+        };
+        api::Pending { needs_reload: names(true), needs_restart: names(false), errors }
+    }
+
+    fn credentials(&self) -> api::Credentials {
+        let RotationReport { passwords, obstacle, unsaved } = lock(&self.rotation).clone();
+        let (authorities, issuer) = self.cluster.tls.as_ref().map(|tls| tls.authorities()).unwrap_or_default();
+        api::Credentials { passwords, password_obstacle: obstacle, password_unsaved: unsaved, authorities, issuer }
+    }
+
+    fn expiries(&self) -> Vec<(&'static str, dynomite_tls::Expiry)> {
+        let options = self.source.certificates(self.stats_tls.clone()).into_iter();
+        options.map(|(key, files)| (key, files.files().expiry())).collect()
     }
 
     fn set(&self, options: &[(String, String)]) -> Result<(), String> {
@@ -170,9 +203,10 @@ impl Service for Reloader {
         let field = |name: &str| info_fields::value_of(&info, name).unwrap_or_default();
         let is_served = |(number, _): &(u32, u64)| config.served_databases().of_datastore(*number).is_some();
         let keys = info_fields::keyspace(&keyspace).filter(is_served).map(|(_, keys)| keys).sum();
-        let [memory_bytes, memory_bytes_max] =
-            [field("used_memory"), field("maxmemory")].map(|number| number.parse().unwrap_or(0));
-        Ok(api::Datastore { keys, memory_bytes, memory_bytes_max, evicts: field("maxmemory_policy") != "noeviction" })
+        let [memory_bytes, memory_bytes_max, memory_bytes_at_start] =
+            ["used_memory", "maxmemory", "used_memory_startup"].map(|name| field(name).parse().unwrap_or(0));
+        let evicts = field("maxmemory_policy") != "noeviction";
+        Ok(api::Datastore { keys, memory_bytes, memory_bytes_max, evicts, memory_bytes_at_start })
     }
 
     fn certificates(&self) -> Vec<String> {
@@ -196,5 +230,17 @@ impl Service for Reloader {
 impl InUse {
     pub fn new(config: Config, file: Vec<Setting>) -> InUse {
         InUse { config, file }
+    }
+
+    /// Returns the options that differ in the file. A step of a password's rotation takes effect by itself.
+    fn differences(&self, loaded: &LoadedConfig) -> Vec<Difference> {
+        let files = self.config.password_file.as_ref().zip(loaded.config.password_file.as_ref());
+        let is_rotated = files.is_some_and(|(old, new)| old == new && old.in_use().overlap(&new.in_use()));
+        let mut differences = differences(&self.file, &loaded.settings());
+        differences.retain(|one| {
+            let name = one.after.name.as_str();
+            config::options::main_name(name) == name && !(is_rotated && name == "requirepass")
+        });
+        differences
     }
 }

@@ -89,7 +89,7 @@ mod tests {
         let text =
             "p:\n  listen: 127.0.0.1:8102\n  dyn_listen: 127.0.0.1:8101\n  tokens: 1\n  servers: 127.0.0.1:22122:1\n";
         let config =
-            Config { hints_directory: Some(directory.path().into()), ..crate::config::check(text).unwrap().config };
+            Config { state_directory: Some(directory.path().into()), ..crate::config::check(text).unwrap().config };
         assert!(matches!(load(&config), Ok(None)));
         let ring = sketch("a/r:5 a/r:7 a/r:9");
         save(&config, &ring, Some(RingRole::Member));

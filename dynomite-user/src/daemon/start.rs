@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use dynomite_base::{Clock, Registry, Stat, always};
-use dynomite_cluster::seeds::{TIMEOUT_FIRST, environment};
-use dynomite_cluster::{MemberList, PeerRegistry, Provider, Resolver, Seed};
+use dynomite_cluster::seeds::TIMEOUT_FIRST;
+use dynomite_cluster::{MemberList, PeerRegistry, Provider, Resolver};
 use dynomite_mode::{Configured, Note, Start};
 use dynomite_protocol::Protocol;
 use dynomite_replication::MemberJobs;
@@ -24,30 +24,13 @@ use super::healing::HealerThread;
 use super::healing::file::HintFile;
 use super::kernel::Kernel;
 use super::log::{LogStart, LogThread, staleness};
-use super::members_file::MembersFile;
-use super::moves::Moves;
 use super::notify::Notifier;
+use super::seeds::Seeds;
 use super::signals::{ProcessRequest, ProcessRequests};
 use super::workers::Workers;
-use super::{
-    Components, RunOptions, datastore_commands, handover, hot_keys, identity, kernel, members, removals_file,
-    workers_of,
-};
-use crate::config::{Config, Replication, advertise};
+use super::{Components, RunOptions, datastore_commands, handover, hot_keys, identity, kernel, members, workers_of};
+use crate::config::{Config, Replication};
 use crate::log_writer;
-
-/// The sources of the members that the node knows at its start.
-pub struct Seeds {
-    pub provider: Option<Provider>,
-    verifier: Arc<Verifier>,
-    members_file: Option<MembersFile>,
-    moves: Arc<Mutex<Moves>>,
-    list: MemberList,
-    /// The first seeds of the configuration stand in its file. The others were added by `find_seeds`.
-    of_file: usize,
-    /// The seeds that an operator has removed. They are not in the configuration any more.
-    removed: Vec<Seed>,
-}
 
 /// A node whose workers run.
 pub struct RunningNode {
@@ -56,43 +39,6 @@ pub struct RunningNode {
     pub seed_lists: SeedLists,
     pub jobs: Arc<MemberJobs>,
     pub log: Option<LogThread>,
-}
-
-/// Adds the members that a seed provider names, or that the node has saved, to the configuration.
-pub fn find_seeds(config: &mut Config) -> anyhow::Result<Seeds> {
-    let moves = Moves::restore(config);
-    let mut provider = advertise::seed_provider(config, &environment).map_err(anyhow::Error::msg)?;
-    let verifier = identity::load(config, provider.is_some());
-    removals_file::restore(config, &verifier);
-    let mut removed = Vec::new();
-    let mut without_removed = |mut seeds: Vec<Seed>, config: &Config| {
-        removed.extend(removals_file::take_removed(&mut seeds, config, &verifier));
-        seeds
-    };
-    config.seeds = without_removed(config.seeds.clone(), config);
-    let of_file = config.seeds.len();
-    if let Some(provider) = &mut provider {
-        provider.verifier = Some(verifier.clone());
-        match provider.start() {
-            Ok(seeds) => members::add_seeds(config, without_removed(moves.corrected(seeds, config), config)),
-            Err(why) => tracing::warn!("{why}; the node starts with the members of dyn_seeds"),
-        }
-    }
-    let members_file = MembersFile::of(config).filter(|_| provider.is_none());
-    let list = match members_file.as_ref().map_or(Ok(None), MembersFile::load) {
-        _ if provider.is_some() => MemberList::Awaited,
-        Ok(Some(saved)) => {
-            members::add_seeds(config, without_removed(saved, config));
-            MemberList::Loaded
-        }
-        Ok(None) => MemberList::None,
-        Err(why) => {
-            tracing::warn!("the saved members are not used: {why}");
-            // A node without seeds would otherwise begin a new cluster if its members do not call soon.
-            if config.seeds.is_empty() && identity::is_saved(config) { MemberList::InDoubt } else { MemberList::None }
-        }
-    };
-    Ok(Seeds { provider, verifier, members_file, moves: Arc::new(moves.into()), list, of_file, removed })
 }
 
 /// Returns true if the node must not be read before it is known whether its datastore is empty.
@@ -156,7 +102,7 @@ pub fn create_components(
     let hint_file = Arc::new(HintFile::new(config.clone(), control.replication.clone(), registry.control()));
     // A replaced process writes the file until this one serves.
     if takeover.is_none() {
-        hint_file.keep().context("hints_directory")?;
+        hint_file.keep().context("state_directory")?;
     }
     let clock = Clock::start();
     let start = Start {
@@ -274,6 +220,7 @@ pub fn start_workers(
         news: Default::default(),
         unlisted: Mutex::default(),
         members_file: seeds.members_file.take(),
+        former: Mutex::new(seeds.former.clone()),
         moves: seeds.moves.clone(),
         predecessors: parts.predecessors.clone(),
         was_away: takeover.is_none(),
@@ -281,7 +228,7 @@ pub fn start_workers(
         clock: parts.clock,
     });
     change_reports::follow(cluster.clone()).context("cannot start a thread")?;
-    let seed_lists = cluster.follow(runtime, received, (&config.seeds[seeds.of_file..], &seeds.removed), seeds.list);
+    let seed_lists = cluster.follow(runtime, received, seeds);
     let (jobs, fills) = (MemberJobs::new(cluster.clone()), fills_at_start(config, &parts.options));
     let start = |prepared| {
         let io = workers.source.settings(config).io;

@@ -1,4 +1,4 @@
-//! The files in which a node keeps its state, in `hints_directory`.
+//! The files in which a node keeps its state, in `state_directory`.
 //! Owns: their names, how they are replaced, and the form of the text files.
 //!
 //! A text file begins with `# <CRC-32 of the rest>` and ends with `# version <number>`. Older releases skip both lines
@@ -22,7 +22,7 @@ const VERSION_LINE: &str = "# version ";
 pub fn directory(config: &Config) -> Option<PathBuf> {
     // systemd names it for a service with StateDirectory=.
     let of_service = || std::env::var_os("STATE_DIRECTORY").filter(|path| !path.is_empty()).map(PathBuf::from);
-    config.hints_directory.clone().or_else(of_service)
+    config.state_directory.clone().or_else(of_service)
 }
 
 /// Returns the path of a file. The name has the node's place, so several nodes may share a directory.

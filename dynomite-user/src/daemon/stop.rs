@@ -66,7 +66,7 @@ pub fn serve_and_drain(
         && cluster.settings.has_redis
         && let Err(why) = pass_on(&*cluster)
     {
-        tracing::warn!("the hints of this node are lost, because it has no hints_directory: {why}");
+        tracing::warn!("the hints of this node are lost, because it has no state_directory: {why}");
     }
     // The reply to `restart` or `drain` may not be written yet.
     stats_port.stop.notify_one();

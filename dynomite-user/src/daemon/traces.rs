@@ -64,6 +64,10 @@ impl Exporter {
             if let Some(error) = &span.error {
                 attributes.extend([text("error.type", error), text("db.response.status_code", error)]);
             }
+            attributes.extend(span.stages.iter().map(|(stage, micros)| {
+                let key = format!("dynomite.log.{}_seconds", stage.name());
+                json!({ "key": key, "value": { "doubleValue": micros as f64 / 1e6 } })
+            }));
             json!({
                 "traceId": format!("{:032x}", span.context.trace),
                 "spanId": format!("{:016x}", span.context.span),

@@ -429,7 +429,8 @@ pub fn needs(config: &Config, workers: usize) -> ReservedDescriptors {
 /// Returns the commands at the start of every connection to the datastore.
 pub fn greeting(config: &Config) -> Vec<Vec<u8>> {
     let mut commands = Vec::new();
-    if let Some(password) = &config.requirepass {
+    let password = config.passwords().map(|passwords| passwords.current);
+    if let Some(password) = &password {
         commands
             .push(["AUTH"].into_iter().chain(config.datastore_user.as_deref()).chain([password.as_str()]).collect());
     }

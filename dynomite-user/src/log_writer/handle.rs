@@ -36,6 +36,8 @@ pub trait Surroundings: Send {
     /// Starts to connect. Returns the stream and the first bytes to send.
     fn dial_node(&self, id: NodeId, attempt: u32) -> Option<(Stream, Vec<u8>)>;
     fn dial_datastore(&mut self) -> io::Result<Stream>;
+    /// Returns the commands that log in to the datastore now.
+    fn greeting(&self) -> Vec<Vec<u8>>;
     fn answer(&self, answers: Vec<(Caller, Outcome)>);
     /// Tells the clients that cache these keys to forget them.
     fn invalidate(&self, keys: Arc<[Key]>);

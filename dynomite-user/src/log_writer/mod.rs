@@ -276,6 +276,7 @@ impl Thread {
         self.datastore.take_if(|pipe| is_stuck(pipe));
         if self.datastore.is_none() && self.writer.is_open() && self.dials_datastore_at <= self.now {
             self.dials_datastore_at = self.now + DATASTORE_REDIAL;
+            self.writer.set_greeting(self.surroundings.greeting());
             let stream = self.surroundings.dial_datastore();
             self.datastore = stream.and_then(|stream| Pipe::new(stream, &self.registry, DATASTORE, self.now)).ok();
         }

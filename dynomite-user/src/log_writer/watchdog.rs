@@ -76,11 +76,15 @@ fn serve(shared: &Arc<Station>, writing: &Writing, ended: &Sender<Option<Prepare
         if let Some(mut files) = guard.as_mut()?.files.take_if(|_| !output.files.is_empty()) {
             let changes = std::mem::take(&mut output.files);
             *lock(writing) = Some((output, LOOKS + changes.iter().map(size_of_change).sum::<usize>() / BYTES_A_LOOK));
+            let clock = guard.as_ref()?.options.clock;
             drop(guard);
+            let began = clock.now();
             written = files.apply(changes);
+            let took = clock.now().since(began);
             output = lock(writing).take()?.0;
             guard = lock(&shared.thread);
             guard.as_mut()?.files = Some(files);
+            guard.as_mut()?.writer.on_files_written(took, &mut output);
         }
         has_more = match guard.as_mut()?.finish_step(written, output) {
             Step::Next { has_more } => has_more,

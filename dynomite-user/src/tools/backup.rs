@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail, ensure};
 
 use super::manifest::{FORMAT, Manifest, Range};
-use super::{copy, say, snapshot};
+use super::{copy, modules, say, snapshot};
 use crate::admin::status::{self, MemberRow};
 use crate::config::Config;
 use crate::private_files;
@@ -68,6 +68,12 @@ fn save(args: &Args, config: &Config, rack: &str, members: &[MemberRow]) -> anyh
         libraries,
     };
     manifest.save(directory)?;
+    for module in modules::of_datastore(config).unwrap_or_default() {
+        let name = module.name.escape_debug();
+        say!(
+            "The datastores have the module {name}. `restore` needs its file on its host, or the option --module FILE."
+        );
+    }
     say!("The backup of {}/{rack} in {} is complete.", config.datacenter, directory.display());
     Ok(())
 }

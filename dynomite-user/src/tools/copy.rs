@@ -2,13 +2,13 @@
 
 use std::collections::HashSet;
 use std::hash::BuildHasher as _;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use dynomite_base::{ConfiguredAddress, HostPort};
 use dynomite_log::Value;
 use dynomite_protocol::Database;
-use dynomite_protocol::resp::dump::{self, Format};
+use dynomite_protocol::resp::dump::{self, Format, Parts};
 use dynomite_replication::Conversation;
 
 use crate::config::{Config, DatastoreTlsOptions};
@@ -18,8 +18,12 @@ pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of keys in a batch adapts, so that their values have about this size.
 const BATCH_BYTES: usize = 2 << 20;
 const BATCH_KEYS_MAX: usize = 1000;
+/// A source closes an idle connection after a second at the earliest.
+const IDLE_TIME: Duration = Duration::from_millis(500);
 
 pub type Key = Vec<u8>;
+/// Opens another connection to the same process of the source.
+pub type Reopen = Box<dyn Fn() -> anyhow::Result<Conversation>>;
 
 /// Connects to the node as a client. `DYNOMITE_USER` and `DYNOMITE_PASSWORD` replace the login of `requirepass`.
 pub fn with_cluster(config: &Config) -> anyhow::Result<Conversation> {
@@ -29,18 +33,15 @@ pub fn with_cluster(config: &Config) -> anyhow::Result<Conversation> {
         }
         listen @ ConfiguredAddress::Unix(_) => listen.clone(),
     };
-    let client = Config {
-        datastore_user: std::env::var("DYNOMITE_USER").ok(),
-        requirepass: std::env::var("DYNOMITE_PASSWORD").ok().or_else(|| config.requirepass.clone()),
-        ..anonymous(config, 0)
-    };
+    let password = std::env::var("DYNOMITE_PASSWORD").ok().or_else(|| config.requirepass.clone());
+    let client = anonymous(config, 0).with_login(std::env::var("DYNOMITE_USER").ok(), password);
     with_server(&client, &address, TIMEOUT).with_context(|| format!("the node at {address}"))
 }
 
 /// Returns the settings for a connection without a login and without TLS.
 pub fn anonymous(config: &Config, database: u32) -> Config {
     let datastore_tls = DatastoreTlsOptions::default();
-    Config { database, datastore_user: None, requirepass: None, datastore_tls, ..config.clone() }
+    Config { datastore_tls, database, ..config.with_login(None, None) }
 }
 
 /// Returns the reply unless it is an error.
@@ -89,6 +90,17 @@ pub fn scan(
     }
 }
 
+/// Returns the replies to DUMP and to `expiry` for each key.
+fn read_values(source: &mut Conversation, keys: &[Key], expiry: &[u8]) -> anyhow::Result<Vec<[Vec<u8>; 2]>> {
+    for key in keys {
+        source.queue(&[b"DUMP", key]);
+        source.queue(&[expiry, key]);
+    }
+    source.send_queued()?;
+    let mut read = |key: &Key| receive(source).with_context(|| format!("the source does not give {}", shown(key)));
+    keys.iter().map(|key| Ok([read(key)?, read(key)?])).collect()
+}
+
 /// The cluster as the receiver of keys.
 pub struct Target {
     cluster: Conversation,
@@ -98,6 +110,8 @@ pub struct Target {
     has_deadlines: Option<bool>,
     /// The hashes of the keys that were written. `None`: no key is ever deleted.
     written: Option<HashSet<u64>>,
+    /// The source may close its connection while the cluster takes a large key.
+    pub reopen_source: Option<Reopen>,
 }
 
 impl Target {
@@ -107,7 +121,7 @@ impl Target {
         // At `dc_one` the copy could outrun the other replicas.
         cluster.ask(&["DYNO_CONFIG:CONN_CONSISTENCY", "dc_quorum"]).context("the node refuses dc_quorum")?;
         let format = Format::of_hello(&cluster.send(&["HELLO"]).and_then(|()| cluster.receive_frame())?);
-        Ok(Target { cluster, format, batch_keys: 8, has_deadlines: None, written: None })
+        Ok(Target { cluster, format, batch_keys: 8, has_deadlines: None, written: None, reopen_source: None })
     }
 
     /// Lets the next keys be those of this database.
@@ -118,6 +132,33 @@ impl Target {
     /// From now on a second copy of a key deletes it if the source no longer has it.
     pub fn follow_deletions(&mut self) {
         self.written = Some(HashSet::new());
+    }
+
+    /// Connects again after a failure.
+    pub fn reconnect(&mut self, config: &Config, database: Database) -> anyhow::Result<()> {
+        let written = self.written.take();
+        let connected = Target::connect(config).map(|new| *self = new);
+        self.written = written;
+        connected.and_then(|()| self.select(database))
+    }
+
+    /// Returns the number of keys that were copied, and not deleted since.
+    pub fn written(&self) -> usize {
+        self.written.as_ref().map_or(0, HashSet::len)
+    }
+
+    /// Deletes the copied keys that the source no longer has, for a time in which it has not reported its writes.
+    pub fn drop_deleted(&mut self, source: &mut Conversation) -> anyhow::Result<()> {
+        let Some(written) = self.written.as_ref().filter(|written| !written.is_empty()) else { return Ok(()) };
+        let mut gone = Vec::new();
+        scan(&mut self.cluster, &[], |_, mut keys| {
+            keys.retain(|key| written.contains(&written.hasher().hash_one(key)));
+            keys.iter().for_each(|key| source.queue(&[b"EXISTS", key]));
+            source.send_queued()?;
+            keys.into_iter()
+                .try_for_each(|key| receive(source).map(|reply| gone.extend((reply == b":0\r\n").then_some(key))))
+        })?;
+        self.copy(source, &gone)
     }
 
     /// Returns how many of the keys the cluster has.
@@ -141,7 +182,11 @@ impl Target {
     /// Gives each key the value and the deadline that it has at the source.
     pub fn copy(&mut self, source: &mut Conversation, mut keys: &[Key]) -> anyhow::Result<()> {
         while let Some(batch) = keys.split_off(..self.batch_keys.min(keys.len())).filter(|batch| !batch.is_empty()) {
+            let began = Instant::now();
             let bytes = self.copy_batch(source, batch)?;
+            if let Some(reopen) = self.reopen_source.as_ref().filter(|_| began.elapsed() >= IDLE_TIME) {
+                *source = reopen()?;
+            }
             self.batch_keys =
                 (BATCH_BYTES * batch.len() / bytes.max(1)).min(2 * self.batch_keys).clamp(1, BATCH_KEYS_MAX);
         }
@@ -152,25 +197,30 @@ impl Target {
         let has_deadlines = *self.has_deadlines.get_or_insert_with(|| source.ask(&["PEXPIRETIME", ""]).is_ok());
         let (expiry, options): (&[u8], &[&[u8]]) =
             if has_deadlines { (b"PEXPIRETIME", &[b"ABSTTL"]) } else { (b"PTTL", &[]) };
-        for key in keys {
-            source.queue(&[b"DUMP", key]);
-            source.queue(&[expiry, key]);
+        let mut values = read_values(source, keys, expiry);
+        // The source also counts a connection as idle while a large reply waits for its reader.
+        let is_closed = |error: &anyhow::Error| error.chain().any(<dyn std::error::Error>::is::<std::io::Error>);
+        if let Some(reopen) = self.reopen_source.as_ref().filter(|_| values.as_ref().is_err_and(is_closed)) {
+            *source = reopen()?;
+            values = read_values(source, keys, expiry);
         }
-        source.send_queued()?;
-        let (mut bytes, mut sent) = (0, Vec::new());
-        for key in keys {
-            let mut read = || receive(source).with_context(|| format!("the source does not give {}", shown(key)));
-            let (dump, time) = (read()?, read()?);
+        let (mut bytes, mut sent, mut deleted, mut large) = (0, Vec::new(), Vec::new(), Vec::new());
+        for (key, [dump, time]) in keys.iter().zip(values?) {
             bytes += dump.len();
             match (Value::of(&dump).text(), Value::of(&time).integer()) {
                 (Some(dump), Some(time @ (-1 | 1..))) => {
+                    self.written.iter_mut().for_each(|written| _ = written.insert(written.hasher().hash_one(key)));
+                    if Parts::of(dump).is_some() {
+                        large.push((key, dump.to_vec(), time));
+                        continue;
+                    }
                     let time = time.max(0).to_string();
                     let expiry = [&[time.as_bytes()], options].concat();
                     dump::replace(key, dump, &expiry, self.format, |words| self.cluster.queue(words));
-                    self.written.iter_mut().for_each(|written| _ = written.insert(written.hasher().hash_one(key)));
                 }
-                _ if self.written.as_mut().is_some_and(|written| written.remove(&written.hasher().hash_one(key))) => {
+                _ if self.written.as_ref().is_some_and(|written| written.contains(&written.hasher().hash_one(key))) => {
                     self.cluster.queue(&[b"DEL", key]);
+                    deleted.push(key);
                 }
                 // The source reports the keys of all its databases, and the cluster may have one of that name.
                 _ => continue,
@@ -186,9 +236,32 @@ impl Target {
                 } else {
                     ""
                 };
-                anyhow::bail!("the cluster does not take {}{advice}: {error:#}", shown(key));
+                return Err(error.context(format!("the cluster does not take {}{advice}", shown(key))));
             }
         }
+        if let Some(written) = &mut self.written {
+            deleted.into_iter().for_each(|key| _ = written.remove(&written.hasher().hash_one(key)));
+        }
+        for (key, dump, time) in large {
+            let expiry = (time > 0).then_some((if has_deadlines { "PEXPIREAT" } else { "PEXPIRE" }, time));
+            self.write_in_parts(key, &dump, expiry)
+                .with_context(|| format!("the cluster does not take {}", shown(key)))?;
+        }
         Ok(bytes)
+    }
+
+    /// The deadline comes last, because a later part would create an expired key again.
+    fn write_in_parts(&mut self, key: &[u8], dump: &[u8], expiry: Option<(&str, i64)>) -> anyhow::Result<()> {
+        let mut send = |words: &[&[u8]]| {
+            self.cluster.send(words)?;
+            receive(&mut self.cluster).map(drop)
+        };
+        let mut parts = Parts::of(dump).context("its dump has no parts")?;
+        send(&[b"UNLINK", key])?;
+        while !parts.is_at_end() {
+            let words = parts.next_command(key).context("its dump is damaged")?;
+            send(&words.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+        }
+        expiry.map_or(Ok(()), |(command, time)| send(&[command.as_bytes(), key, time.to_string().as_bytes()]))
     }
 }

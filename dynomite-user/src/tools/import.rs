@@ -1,19 +1,23 @@
 //! `dynomite import`: copies all keys of a standalone Redis, and then each key that the source reports as written. The
 //! reports are those of client-side caching, so the source needs no setting and no right to replicate.
+//!
+//! After a lost connection, a flush or a swap the reports are incomplete, so the import compares all keys again.
+
+mod reports;
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use dynomite_base::{ConfiguredAddress, HostPort};
-use dynomite_log::Value;
 use dynomite_protocol::Database;
 use dynomite_protocol::resp::info_fields;
 use dynomite_replication::Conversation;
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::reports::{Interruption, POLL_PERIOD, Reports, Written, follow};
 use super::copy::{self, Key, TIMEOUT, Target};
 use super::say;
 use crate::admin::decoded;
@@ -35,86 +39,84 @@ pub struct Args {
     /// The CA of the source's certificate
     #[arg(long, value_name = "FILE", default_value = "/etc/ssl/certs/ca-certificates.crt")]
     ca: std::path::PathBuf,
+    /// The usual error for a further word would show it, and it may be a password.
+    #[arg(hide = true)]
+    surplus: Vec<String>,
 }
 
-const POLL_PERIOD: Duration = Duration::from_millis(20);
-/// The import fails if the source answers nothing for so long.
+/// A connection counts as lost if the source answers nothing for so long.
 const SILENCE: Duration = Duration::from_secs(30);
+/// The interval for INFO, which also keeps the source from closing an idle connection.
+const LOOK_PERIOD: Duration = Duration::from_millis(250);
+const RETRY_PERIOD: Duration = Duration::from_secs(1);
+/// The import fails after so many attempts in a row that could not connect, or that broke off during their copy.
+const CONNECTIONS_MAX: usize = 300;
+const COPIES_MAX: usize = 10;
 const INCOMPLETE: &str =
     "the import is incomplete, and a repeated one leaves the keys that were deleted meanwhile in the cluster";
+const LINK_DOWN: Interruption =
+    Interruption("the source is a replica whose link to its primary is down, so it lacks writes");
+
+/// The state of an import that outlasts its connections.
+struct Import<'a> {
+    args: &'a Args,
+    client: Config,
+    address: ConfiguredAddress,
+    target: Target,
+    /// The `run_id` of the source's process, and the libraries that were copied.
+    process: Option<String>,
+    libraries: HashSet<String>,
+    /// `None` until the first copy is complete. A signal sets the flag.
+    is_ending: Option<Arc<AtomicBool>>,
+    /// The attempts since the last complete copy, and those of them that have begun to copy.
+    failures: (usize, usize),
+    copies: usize,
+}
 
 pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
+    ensure!(args.surplus.is_empty(), "import takes one URL; a password belongs into that, or into REDISCLI_AUTH");
     let (client, address) = parse(args, config)?;
-    let connect = |timeout| with_server(&client, &address, timeout).with_context(|| format!("the source at {address}"));
-    let (mut source, mut target) = (connect(TIMEOUT)?, Target::connect(config)?);
-    let info = source.ask(&["INFO"]).context("the source refuses INFO")?;
+    let number = args.into.unwrap_or(client.database);
+    let database = Database::new(number).with_context(|| format!("a cluster has no database {number}: use --into"))?;
+    let (process, libraries, is_ending, failures, copies) = Default::default();
+    let mut import = Import {
+        args,
+        client,
+        address,
+        target: Target::connect(config)?,
+        process,
+        libraries,
+        is_ending,
+        failures,
+        copies,
+    };
+    let info = import.connect(TIMEOUT)?.ask(&["INFO"]).context("the source refuses INFO")?;
     ensure!(!info.contains("dynomite_version:"), "the source is a Dynomite node: use backup and restore");
     ensure!(!info.contains("cluster_enabled:1"), "the source is a node of Redis Cluster");
-    let number = args.into.unwrap_or(client.database);
-    target.select(Database::new(number).with_context(|| format!("a cluster has no database {number}: use --into"))?)?;
-    for (other, keys) in info_fields::keyspace(&info).filter(|(other, _)| *other != client.database) {
+    ensure!(is_linked(&info), LINK_DOWN);
+    import.target.select(database)?;
+    import.target.follow_deletions();
+    for (other, keys) in info_fields::keyspace(&info).filter(|(other, _)| *other != import.client.database) {
         say!("The source also has {keys} keys in database {other}, which need an import of their own.");
     }
-    let swaps_before = swaps(&mut source)?;
-    let reports = (!args.once).then(|| follow(connect(SILENCE)?)).transpose()?;
-    reports.iter().for_each(|_| target.follow_deletions());
-
-    let (total, mut copied, mut progress) = (source.ask(&["DBSIZE"])?, 0, Progress::new());
-    let mut written = Written::default();
-    let libraries = copy_libraries(&mut source, &mut target)?;
-    copy::scan(&mut source, &[], |source, keys| {
-        target.copy(source, &keys)?;
-        copied += keys.len();
-        progress.show(|| format!("{copied} of {total} keys are copied"));
-        written.add(reports.iter().flat_map(mpsc::Receiver::try_iter))
-    })
-    .context(INCOMPLETE)?;
-    drop(progress);
-    let Some(reports) = reports else {
-        say!("{copied} keys are imported.");
-        return Ok(());
-    };
-    let is_ending = on_signal()?;
-    say!("{copied} keys are copied. To switch over, stop the source's writers, then press Ctrl-C.");
-    let again = keep_up(&mut source, &mut target, &reports, written, &is_ending).context(INCOMPLETE)?;
-    let mut copy_unreported = || {
-        ensure!(swaps(&mut source)? == swaps_before, "the source has executed SWAPDB");
-        // The source does not report the changes of consumer groups and of libraries.
-        copy::scan(&mut source, &[b"TYPE", b"stream"], |source, keys| target.copy(source, &keys))?;
-        libraries.difference(&copy_libraries(&mut source, &mut target)?).try_for_each(|name| target.unload(name))
-    };
-    copy_unreported().context(INCOMPLETE)?;
-    say!("The import is complete; {again} copies have followed writes. Move the clients to the cluster now.");
+    let (mut result, mut last_reason) = (import.attempt(), String::new());
+    while let Err(error) = result {
+        import.failures.0 += 1;
+        if !reports::is_temporary(&error) || import.failures.0 >= CONNECTIONS_MAX || import.failures.1 >= COPIES_MAX {
+            return Err(error.context(INCOMPLETE));
+        }
+        if std::mem::replace(&mut last_reason, format!("{error:#}")) != last_reason || import.failures.0 == 1 {
+            say!("The import is interrupted, and compares all keys again: {last_reason}");
+        }
+        std::thread::sleep(RETRY_PERIOD);
+        result = import.target.reconnect(config, database).and_then(|()| import.attempt());
+    }
     Ok(())
 }
 
-/// Copies written keys until the operator ends the import. Returns the number of copies.
-fn keep_up(
-    source: &mut Conversation,
-    target: &mut Target,
-    reports: &mpsc::Receiver<anyhow::Result<Written>>,
-    mut written: Written,
-    is_ending: &AtomicBool,
-) -> anyhow::Result<usize> {
-    let (mut progress, mut copies, mut ends_at) = (Progress::new(), 0, None);
-    loop {
-        ends_at = ends_at.or_else(|| is_ending.load(Ordering::Relaxed).then(Instant::now));
-        written.add(reports.recv_timeout(2 * POLL_PERIOD).into_iter().chain(reports.try_iter()))?;
-        let keys: Vec<Key> = written.keys.drain().collect();
-        target.copy(source, &keys)?;
-        copies += keys.len();
-        let lag = written.until.map_or(0, |until| until.elapsed().as_millis());
-        progress.show(|| format!("the cluster is {lag} ms behind; {copies} copies have followed writes"));
-        if ends_at.is_some() && written.until > ends_at {
-            break;
-        }
-    }
-    Ok(copies)
-}
-
-/// Returns the names of the libraries.
-fn copy_libraries(source: &mut Conversation, target: &mut Target) -> anyhow::Result<HashSet<String>> {
-    copy::libraries(source)?.iter().map(|code| target.load(code)).collect()
+/// Returns false if INFO is that of a replica without a working link.
+fn is_linked(info: &str) -> bool {
+    info_fields::value_of(info, "master_link_status").is_none_or(|status| status == "up")
 }
 
 /// Returns the source's count of SWAPDB, which changes all keys without a report.
@@ -123,63 +125,136 @@ fn swaps(source: &mut Conversation) -> anyhow::Result<Option<String>> {
     Ok(info_fields::value_of(&counts, "cmdstat_swapdb"))
 }
 
-/// The keys that the source has written up to some moment.
-#[derive(Default)]
-struct Written {
-    keys: HashSet<Key>,
-    until: Option<Instant>,
-}
+impl Import<'_> {
+    fn connect(&self, timeout: Duration) -> anyhow::Result<Conversation> {
+        with_server(&self.client, &self.address, timeout).with_context(|| format!("the source at {}", self.address))
+    }
 
-impl Written {
-    fn add(&mut self, reports: impl Iterator<Item = anyhow::Result<Written>>) -> anyhow::Result<()> {
-        for report in reports {
-            let later = report?;
-            self.keys.extend(later.keys);
-            self.until = later.until;
+    /// Makes the cluster equal to the source, and keeps it so until the operator ends the import.
+    fn attempt(&mut self) -> anyhow::Result<()> {
+        let mut source = self.connect(TIMEOUT)?;
+        let reports = (!self.args.once).then(|| follow(self.connect(SILENCE)?)).transpose()?;
+        let (swaps_before, mut written) = (swaps(&mut source)?, Written::default());
+        let copied = self.copy_all(&mut source, reports.as_ref(), &mut written)?;
+        let Some(reports) = reports else {
+            ensure!(is_linked(&source.ask(&["INFO", "replication"])?), LINK_DOWN);
+            say!("{copied} keys are imported.");
+            return Ok(());
+        };
+        self.failures = (0, 0);
+        let is_ending = self.is_ending.take().map_or_else(on_signal, Ok)?;
+        self.is_ending = Some(is_ending.clone());
+        say!("{copied} keys are copied. To switch over, stop the source's writers, then press Ctrl-C.");
+        let check_swaps = |source: &mut Conversation| {
+            ensure!(
+                swaps(source)? == swaps_before,
+                Interruption("the source has executed SWAPDB, or reset its statistics")
+            );
+            Ok(())
+        };
+        self.keep_up(&mut source, (&reports, written), &is_ending, check_swaps)?;
+        // The source does not report the changes of consumer groups and of libraries.
+        copy::scan(&mut source, &[b"TYPE", b"stream"], |source, keys| self.target.copy(source, &keys))?;
+        self.copy_libraries(&mut source)?;
+        check_swaps(&mut source)?;
+        say!(
+            "The import is complete; {} copies have followed writes. Move the clients to the cluster now.",
+            self.copies
+        );
+        Ok(())
+    }
+
+    /// Returns the number of keys.
+    fn copy_all(
+        &mut self,
+        source: &mut Conversation,
+        reports: Option<&Reports>,
+        written: &mut Written,
+    ) -> anyhow::Result<usize> {
+        let (total, info) = (source.ask(&["DBSIZE"])?.parse::<usize>()?, source.ask(&["INFO"])?);
+        ensure!(is_linked(&info), LINK_DOWN);
+        let process = info_fields::value_of(&info, "run_id");
+        // The cluster may have the only copy now.
+        let had = self.target.written();
+        ensure!(
+            self.process.is_none() || process == self.process || 2 * total >= had,
+            "the source has restarted with {total} of its {had} keys, and the cluster keeps all of them"
+        );
+        (self.process, self.failures.1) = (process.clone(), self.failures.1 + 1);
+        let (client, address) = (self.client.clone(), self.address.clone());
+        self.target.reopen_source = Some(Box::new(move || {
+            let mut source = with_server(&client, &address, TIMEOUT)?;
+            // A cursor of SCAN means nothing to another process.
+            let is_same = info_fields::value_of(&source.ask(&["INFO", "server"])?, "run_id") == process;
+            ensure!(is_same, Interruption("the source has restarted"));
+            Ok(source)
+        }));
+        self.target.drop_deleted(source)?;
+        self.copy_libraries(source)?;
+        let (mut copied, mut progress) = (0, Progress::new());
+        copy::scan(source, &[], |source, keys| {
+            self.target.copy(source, &keys)?;
+            copied += keys.len();
+            progress.show(|| format!("{copied} of {total} keys are copied"));
+            written.add(reports.into_iter().flat_map(Reports::try_iter))
+        })?;
+        Ok(copied)
+    }
+
+    /// Copies written keys until the operator ends the import.
+    fn keep_up(
+        &mut self,
+        source: &mut Conversation,
+        (reports, mut written): (&Reports, Written),
+        is_ending: &AtomicBool,
+        check: impl Fn(&mut Conversation) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let (mut progress, mut looked_at, mut signalled_at, mut ends_at) =
+            (Progress::new(), Instant::now(), None, None);
+        while ends_at.is_none() || written.until <= ends_at {
+            if looked_at.elapsed() >= LOOK_PERIOD {
+                looked_at = Instant::now();
+                check(source)?;
+                signalled_at = signalled_at.or(is_ending.load(Ordering::Relaxed).then_some(looked_at));
+                if let (Some(since), None) = (signalled_at, ends_at) {
+                    ends_at = has_last_writes(source, since)?.then(Instant::now);
+                }
+            }
+            written.add(reports.recv_timeout(2 * POLL_PERIOD).into_iter().chain(reports.try_iter()))?;
+            let keys: Vec<Key> = written.keys.drain().collect();
+            self.target.copy(source, &keys)?;
+            self.copies += keys.len();
+            let lag = written.until.map_or(0, |until| until.elapsed().as_millis());
+            let copies = self.copies;
+            progress
+                .show(|| format!("the cluster is {lag} ms behind the source; {copies} copies have followed writes"));
+        }
+        Ok(())
+    }
+
+    fn copy_libraries(&mut self, source: &mut Conversation) -> anyhow::Result<()> {
+        let mut present = HashSet::new();
+        for code in copy::libraries(source)? {
+            let name = self.target.load(&code)?;
+            self.libraries.insert(name.clone());
+            present.insert(name);
+        }
+        for name in &self.libraries - &present {
+            self.target.unload(&name)?;
+            self.libraries.remove(&name);
         }
         Ok(())
     }
 }
 
-/// Reads the source's reports on a thread of its own, because the source disconnects a subscriber that falls behind.
-fn follow(mut source: Conversation) -> anyhow::Result<mpsc::Receiver<anyhow::Result<Written>>> {
-    let mut subscribe = || {
-        let id = source.ask(&["CLIENT", "ID"])?;
-        source.ask(&["CLIENT", "TRACKING", "on", "BCAST", "REDIRECT", &id])?;
-        source.ask(&["SUBSCRIBE", "__redis__:invalidate"])
-    };
-    subscribe().context("the source does not report its writes, which needs Redis 6; --once copies without that")?;
-    let (sender, receiver) = mpsc::channel();
-    std::thread::Builder::new().spawn(move || {
-        loop {
-            let report = next_report(&mut source);
-            let has_failed = report.is_err();
-            if sender.send(report).is_err() || has_failed {
-                return;
-            }
-            std::thread::sleep(POLL_PERIOD);
-        }
-    })?;
-    Ok(receiver)
-}
-
-fn next_report(source: &mut Conversation) -> anyhow::Result<Written> {
-    let mut written = Written { keys: HashSet::new(), until: Some(Instant::now()) };
-    // The source sends its reports at the end of a turn of its event loop, so possibly behind the first reply.
-    for _ in 0..2 {
-        source.send(&["PING"])?;
-        loop {
-            let frame = copy::receive(source).context("the source no longer reports its writes")?;
-            match Value::of(&frame).list() {
-                [_, _, Value::List(keys)] => {
-                    written.keys.extend(keys.iter().filter_map(Value::text).map(<[u8]>::to_vec));
-                }
-                [_, _, _] => bail!("a database of the source was flushed, and the cluster still has its keys"),
-                _ => break,
-            }
-        }
-    }
-    Ok(written)
+/// Returns true if the source has the writes until `since`. A replica must have heard its primary after that, because a link can
+/// be dead for a minute before it counts as down.
+fn has_last_writes(source: &mut Conversation, since: Instant) -> anyhow::Result<bool> {
+    let info = source.ask(&["INFO", "replication"])?;
+    ensure!(is_linked(&info), LINK_DOWN);
+    let silence =
+        info_fields::value_of(&info, "master_last_io_seconds_ago").and_then(|seconds| seconds.parse::<u64>().ok());
+    Ok(silence.is_none_or(|seconds| seconds < since.elapsed().as_secs()))
 }
 
 /// Returns a flag that SIGINT or SIGTERM sets. A second signal ends the process.

@@ -1,19 +1,23 @@
-//! `dynomite init`: writes a directory for each node. It never changes a configuration that it has written; members
-//! learn of further nodes from their seed files.
+//! `dynomite init`: writes a directory for each node. In an existing cluster it changes only what it is asked to, so an operator's
+//! edits stay. `plan` has the nodes, `secrets` the password and the certificates, and `edit` changes options.
 
+mod edit;
 mod plan;
+mod report;
+mod secrets;
 mod tokens;
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use dynomite_base::hex;
 use dynomite_cluster::seeds::list;
-use dynomite_tls::authority;
 
-use self::plan::{EVICTION, FORMAT, Plan, PlannedNode, Workload};
+use self::plan::{EVICTION, FORMAT, Plan, PlannedNode, Start, Workload};
+use self::secrets::{Rotation, Secrets};
 use super::say;
 use crate::admin::status;
 use crate::daemon::{members, state_file};
@@ -39,19 +43,32 @@ pub struct Args {
     /// The cluster's name [default: that of the directory, with a random suffix]
     #[arg(long)]
     name: Option<String>,
-    /// Give new nodes this option, and later ones if the cluster is new; {host} in the value stands for the node's host
+    /// Give an option to the new hosts, or without new hosts to all; {host} in the value stands for the node's host
     #[arg(long, value_name = "OPTION=VALUE")]
     set: Vec<String>,
-    /// Take a node out of the seed files, after `admin leave` or `admin remove`
-    #[arg(long, value_name = "HOST")]
+    /// Take an option that --set has given out of all nodes' files
+    #[arg(long, value_name = "OPTION")]
+    unset: Vec<String>,
+    /// Write the files of a new host that takes the rack and the range of a lost one
+    #[arg(long, value_name = "OLD=NEW")]
+    replace: Vec<String>,
+    /// Forget hosts, a DATACENTER/RACK or a datacenter, after `admin decommission` or `admin remove`
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
     remove: Vec<String>,
+    /// Renew the nodes' certificates, or take the next step of a new password or CA
+    #[arg(long, value_enum)]
+    rotate: Option<Rotation>,
+    /// For --rotate and --replace: do not ask the running nodes whether this is the right step
+    #[arg(long)]
+    force: bool,
     /// Take the members' tokens from the stats port of this running node, after `admin rebalance` or `move`
     #[arg(long, value_name = "HOST[:PORT]")]
     from: Option<String>,
 }
 
 const PLAN: &str = "cluster.json";
-const SECRETS: [&str; 2] = ["password", "admin_token"];
+/// A host that is lost may not even refuse a connection.
+const SURVEY_TIME: Duration = Duration::from_secs(10);
 
 /// The files to write, below the cluster's directory. All are prepared before the first one is written.
 type Texts = Vec<(PathBuf, String)>;
@@ -74,42 +91,97 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         }
         None => new_plan(args, &root)?,
     };
-    args.set.iter().try_for_each(|setting| plan.set(setting))?;
+    let is_change = before.is_some() && args.racks.is_empty() && args.replace.is_empty();
+    ensure!(
+        is_change || args.unset.is_empty() && args.rotate.is_none(),
+        "--unset and --rotate are for an existing cluster, without new hosts"
+    );
+    let mut options = args.set.iter().map(|setting| plan.set(setting)).collect::<anyhow::Result<Vec<_>>>()?;
+    options.extend(args.unset.iter().map(|name| plan.unset(name)).collect::<anyhow::Result<Vec<_>>>()?);
+    before.iter().try_for_each(|before| before.allow_options_of(&plan))?;
     args.from.iter().try_for_each(|node| take_tokens(&mut plan, node).with_context(|| format!("--from {node}")))?;
-    for host in &args.remove {
-        let at = plan.nodes.iter().position(|node| node.host.eq_ignore_ascii_case(host));
-        plan.nodes.remove(at.with_context(|| format!("--remove {host}: the cluster has no such host"))?);
-    }
+    args.remove.iter().try_for_each(|name| plan.remove(name).with_context(|| format!("--remove {name}")))?;
+    let replaced = args.replace.iter().map(|hosts| plan.replace(hosts).with_context(|| format!("--replace {hosts}")));
+    let replaced: Vec<(String, PlannedNode)> = replaced.collect::<anyhow::Result<_>>()?;
+    let is_replaced = |host: &str| replaced.iter().any(|(old, _)| old == host);
+    replaced.iter().filter(|_| !args.force).try_for_each(|(old, _)| check_replacement(old, &root, is_replaced))?;
     let known = plan.nodes.len();
     plan.add(&args.racks)?;
     if before.is_none() {
         plan.choose_defaults();
     }
     ensure!(!plan.nodes.is_empty(), "a cluster needs hosts, such as dc1/rack1=10.0.1.1,10.0.1.2");
-    ensure!(plan.nodes.len() > known || args.set.is_empty(), "--set is for new nodes, and no host is new");
-    if plan.nodes.len() == known && args.remove.is_empty() && args.from.is_none() {
+    let has_new_hosts = plan.nodes.len() > known || !replaced.is_empty();
+    ensure!(
+        has_new_hosts || is_change || args.set.is_empty(),
+        "no host is new; without hosts, --set changes all nodes"
+    );
+    if !has_new_hosts && args.remove.is_empty() && args.from.is_none() && options.is_empty() && args.rotate.is_none() {
         say!("The cluster has these nodes already; nothing was written.");
         return Ok(());
     }
-    let mut texts = if before.is_none() { shared_secrets(&plan)? } else { Vec::new() };
+
+    let (mut secrets, mut texts) =
+        (if before.is_none() { Secrets::create(&plan)? } else { Secrets::read(&plan, &root) }, Texts::new());
+    let rotate = |what| secrets.rotate(what, &mut plan, (&root, args.force), &mut texts);
+    let next_steps = args.rotate.map(rotate).transpose()?;
+    for node in plan.nodes.iter().filter(|_| is_change && !options.is_empty()) {
+        texts.push(edit::configuration(&plan, node, &options, &root)?);
+    }
+    let mut add = |node: &PlannedNode, start: Start<'_>, seeds: &[PlannedNode]| {
+        let files = node_files(&plan, (node, start), &Plan::seeds(seeds), &root, &secrets);
+        files.map(|files| texts.extend(files)).with_context(|| node.host.clone())
+    };
+    replaced.iter().try_for_each(|(old, node)| add(node, Start::Replacing(old), &plan.nodes[..known]))?;
     for turn in plan.turns(known) {
         // A node takes every seed for a member at its start, so it must not know those of later turns.
-        let (seeds, after) = (Plan::seeds(&plan.nodes[..turn.end]), plan.nodes[known..turn.start].last());
-        for node in &plan.nodes[turn] {
-            let files = node_files(&plan, (node, after), &seeds, &root, &texts).with_context(|| node.host.clone())?;
-            texts.extend(files);
-        }
+        let start = plan.nodes[known..turn.start].last().map_or(Start::AtOnce, Start::After);
+        plan.nodes[turn.clone()].iter().try_for_each(|node| add(node, start, &plan.nodes[..turn.end]))?;
     }
-    texts
-        .extend(plan.nodes[..known].iter().map(|node| (Path::new(&node.host).join("seeds"), Plan::seeds(&plan.nodes))));
-    let options = before.as_ref().unwrap_or(&plan).options.clone();
-    texts.push((PLAN.into(), serde_json::to_string_pretty(&Plan { options, ..plan.clone() })? + "\n"));
+    if args.from.is_some() || before.as_ref().is_some_and(|before| before.nodes != plan.nodes) {
+        let others = plan.nodes[..known].iter().filter(|node| replaced.iter().all(|(_, new)| new != *node));
+        texts.extend(others.map(|node| (Path::new(&node.host).join("seeds"), Plan::seeds(&plan.nodes))));
+    }
+    texts.extend(secrets.into_changed());
+    let kept = before.as_ref().filter(|_| !is_change).unwrap_or(&plan).options.clone();
+    texts.push((PLAN.into(), serde_json::to_string_pretty(&Plan { options: kept, ..plan.clone() })? + "\n"));
     for (name, text) in &texts {
         let path = root.join(name);
         write(&path, text).with_context(|| format!("{} cannot be written", path.display()))?;
     }
-    report(&plan, known, before.is_none(), &args.directory);
+    let new: Vec<&PlannedNode> = replaced.iter().map(|(_, node)| node).chain(&plan.nodes[known..]).collect();
+    match next_steps {
+        _ if has_new_hosts => report::new_hosts(&plan, &new, before.as_ref(), &args.directory),
+        Some(text) => say!("{text}"),
+        None if options.is_empty() => report::layout(&plan, &[], None),
+        None => {}
+    }
+    if is_change && !options.is_empty() {
+        say!("Copy each node's dynomite.yml to its host, and run `dynomite admin reload --all`.");
+    }
     Ok(())
+}
+
+fn stats_port(host: &str, root: &Path) -> u16 {
+    let loaded = config::load_for_operator(&root.join(host).join("dynomite.yml"));
+    loaded.map_or(plan::STATS_PORT, |loaded| loaded.config.stats_listen.port)
+}
+
+/// Refuses to replace a host that runs while another one is down. That is usually a typo, and its stop could end a quorum.
+fn check_replacement(old: &str, root: &Path, is_replaced: impl Fn(&str) -> bool) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let members = runtime
+        .block_on(async { tokio::time::timeout(SURVEY_TIME, status::survey(old, stats_port(old, root), false)).await });
+    runtime.shutdown_background();
+    let members = members.ok().and_then(Result::ok).unwrap_or_default();
+    let is_up = members.iter().any(|member| member.is_asked && member.report.is_some());
+    let down = members.iter().find(|member| is_up && !member.answers_anybody(&members) && !is_replaced(&member.host));
+    down.map_or(Ok(()), |down| {
+        bail!(
+            "nothing was written, because {old} is up and {} is down: replace that one first, or add --force",
+            down.host
+        )
+    })
 }
 
 /// Gives the planned nodes the tokens that they have in the running cluster.
@@ -165,91 +237,37 @@ fn random_hex<const BYTES: usize>() -> io::Result<String> {
     Ok(hex(&bytes))
 }
 
-fn shared_secrets(plan: &Plan) -> anyhow::Result<Texts> {
-    let mut texts = Texts::new();
-    for name in SECRETS.into_iter().filter(|_| plan.password) {
-        texts.push((name.into(), random_hex::<16>()? + "\n"));
-    }
-    if plan.tls {
-        let created = authority::create(&plan.name)?;
-        texts.extend([("ca.crt".into(), created.certificate), ("ca.key".into(), created.key)]);
-    }
-    Ok(texts)
+fn joined(problems: Vec<config::Problem>) -> anyhow::Error {
+    anyhow::Error::msg(problems.into_iter().map(|problem| problem.text).collect::<Vec<_>>().join("; "))
 }
 
-/// Returns the files of a new node, which joins after another one or at once. `pending` are files that are not written yet.
+/// Returns the files of a new node.
 fn node_files(
     plan: &Plan,
-    (node, after): (&PlannedNode, Option<&PlannedNode>),
+    (node, start): (&PlannedNode, Start<'_>),
     seeds: &str,
     root: &Path,
-    pending: &Texts,
+    secrets: &Secrets,
 ) -> anyhow::Result<Texts> {
-    let shared = |name: &str| match pending.iter().find(|(path, _)| path == Path::new(name)) {
-        Some((_, text)) => Ok(text.clone()),
-        None => fs::read_to_string(root.join(name)).with_context(|| format!("{} is needed", root.join(name).display())),
-    };
     let directory = root.join(&node.host);
     ensure!(!directory.exists(), "{} exists: move it away first", directory.display());
-    let configuration = plan.configuration(node, after, &directory);
+    let configuration = plan.configuration(node, start, &directory);
     let configuration = format!("{}{}\n{configuration}", config::INSTALLATION, random_hex::<8>()?);
-    let joined = |problems: Vec<config::Problem>| {
-        anyhow::Error::msg(problems.into_iter().map(|problem| problem.text).collect::<Vec<_>>().join("; "))
-    };
     let mut config = config::check(&configuration).map_err(joined)?.config;
     config.seeds = list::parse(seeds.as_bytes()).map_err(anyhow::Error::msg)?.seeds;
     members::topology(&config).map_err(joined)?;
 
     let mut files = vec![("dynomite.yml", configuration), ("seeds", seeds.to_owned())];
     files.extend(plan.evicts().then(|| ("redis.conf", EVICTION.to_owned())));
-    for name in SECRETS.into_iter().filter(|_| plan.password) {
-        files.push((name, shared(name)?));
-    }
-    if plan.tls {
-        let issued = authority::issue(&plan.name, &shared("ca.key")?, &node.host)?;
-        ensure!(
-            authority::has_issuer(&shared("ca.crt")?, &issued.certificate),
-            "the subject of ca.crt must be 'CN={}'",
-            authority::subject(&plan.name)
-        );
-        files.extend([("ca.crt", shared("ca.crt")?), ("node.crt", issued.certificate), ("node.key", issued.key)]);
-    }
+    files.extend(secrets.files_of(node)?);
     Ok(files.into_iter().map(|(name, text)| (Path::new(&node.host).join(name), text)).collect())
 }
 
-/// Replaces a file at once, because a running node may read it. Only its owner may read a new file.
+/// Replaces a file at once, because a running node may read it. Only its owner may read a new file. An empty text deletes the file.
 fn write(path: &Path, text: &str) -> io::Result<()> {
+    if text.is_empty() {
+        return fs::remove_file(path);
+    }
     private_files::create_directory(path.parent().unwrap_or(path))?;
     state_file::replace(path, ".new", text.as_bytes()).map(drop)
-}
-
-/// Says what was written, and what the operator does next. The nodes from `known` on are new.
-fn report(plan: &Plan, known: usize, is_new: bool, directory: &Path) {
-    let new = &plan.nodes[known..];
-    for node in new {
-        say!("{}/{}  {}", node.datacenter, node.rack, directory.join(&node.host).join("dynomite.yml").display());
-    }
-    if is_new && !plan.options.contains_key("read_consistency") {
-        say!("{}", plan.workload.cost());
-    }
-    if plan.evicts() && !new.is_empty() {
-        say!("Set maxmemory in each new node's redis.conf, and add its lines to the configuration of its datastore.");
-    }
-    if !plan.nodes.iter().all(PlannedNode::is_local) {
-        let others = if is_new { "" } else { ", and each other node's file `seeds` likewise" };
-        say!("Copy each new node's files to /etc/dynomite of its host, readable by the user dynomite{others}.");
-    }
-    let password = match plan.password {
-        true => format!(" with the password in {}", directory.join("password").display()),
-        false => String::new(),
-    };
-    let Some(last) = new.last() else { return say!("The seed files are rewritten.") };
-    if plan.has_memcached() && !is_new {
-        return say!("On one new host at a time, start memcached and the node, and finish `dynomite admin join`.");
-    }
-    say!("Start an empty datastore{password} and the node on each new host.");
-    match new.iter().any(|node| plan.nodes[..known].iter().any(|old| old.shares_rack(node))) {
-        true => say!("Then run `dynomite admin rebalance --apply` on {}.", plan.nodes[0].host),
-        false => say!("Then wait for `dynomite admin check --wait` on {}.", last.host),
-    }
 }

@@ -18,7 +18,7 @@ use crate::daemon::conversation::with_server;
 /// Runs its arguments, and ends that process when its own input ends. So the datastore never outlives this process.
 const WATCH: &str = r#"exec 3<&0; (read -r _ <&3; kill -9 $$) & exec "$@""#;
 /// Words of the lines in which a datastore or the shell says why it has ended.
-const CAUSES: [&str; 6] = ["error", "can't handle", "wrong", "short read", "not found", "denied"];
+const CAUSES: [&str; 7] = ["module", "error", "can't handle", "wrong", "short read", "not found", "denied"];
 const POLL_PERIOD: Duration = Duration::from_millis(20);
 
 pub struct Loader {
@@ -36,8 +36,13 @@ pub fn program_for(datastore: &str) -> anyhow::Result<PathBuf> {
 }
 
 impl Loader {
-    /// Returns when the file is loaded. `client` has the settings for the connection.
-    pub fn start(program: &Path, file: &Path, client: &Config) -> anyhow::Result<(Loader, Conversation)> {
+    /// Returns when the file is loaded. `options` are further ones of the program, and `client` has the settings for the connection.
+    pub fn start(
+        program: &Path,
+        options: &[String],
+        file: &Path,
+        client: &Config,
+    ) -> anyhow::Result<(Loader, Conversation)> {
         let directory = tempfile::tempdir()?;
         let (socket, log) = (directory.path().join("socket"), File::create(directory.path().join("log"))?);
         std::os::unix::fs::symlink(std::path::absolute(file)?, directory.path().join("dump.rdb"))?;
@@ -45,7 +50,7 @@ impl Loader {
         command.args(["-c", WATCH, "sh"]).arg(program);
         command.args([OsStr::new("--dir"), directory.path().as_ref(), "--unixsocket".as_ref(), socket.as_ref()]);
         command.args(["--port", "0", "--save", "", "--databases", &(client.database + 1).max(1024).to_string()]);
-        let process = command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn()?;
+        let process = command.args(options).stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn()?;
         let (mut loader, address) = (Loader { process, directory }, ConfiguredAddress::Unix(socket));
         while loader.process.try_wait()?.is_none() {
             if let Ok(mut conversation) = with_server(client, &address, TIMEOUT)
@@ -56,10 +61,12 @@ impl Loader {
             std::thread::sleep(POLL_PERIOD);
         }
         let log = String::from_utf8_lossy(&fs::read(loader.directory.path().join("log"))?).into_owned();
-        let is_cause = |line: &&str| CAUSES.iter().any(|word| line.to_lowercase().contains(word));
+        let is_cause = |line: &&str| {
+            !line.contains(" loaded from ") && CAUSES.iter().any(|word| line.to_lowercase().contains(word))
+        };
         let causes: Vec<&str> = log.lines().filter(is_cause).take(3).collect();
         bail!(
-            "{} cannot read {}; --server names another program:\n{}",
+            "{} cannot read {}; --server names another program, and --module a module that it needs:\n{}",
             program.display(),
             file.display(),
             causes.join("\n")

@@ -5,8 +5,8 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use anyhow::{Context as _, ensure};
-use dynomite_base::hex;
+use anyhow::{Context as _, anyhow, ensure};
+use dynomite_base::{hex, text_file};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -14,6 +14,7 @@ pub const FORMAT: u32 = 1;
 const MANIFEST: &str = "manifest.json";
 /// It has the format of `sha256sum`, and is written last.
 const SUMS: &str = "SHA256SUMS";
+const TEXT_BYTES_MAX: usize = 512 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
@@ -77,24 +78,53 @@ impl Manifest {
         File::open(directory.join(SUMS))?.sync_all()?;
         File::open(directory)?.sync_all()
     }
+}
 
-    /// Reads a manifest, and verifies every file that it names.
-    pub fn load(directory: &Path) -> anyhow::Result<Manifest> {
-        let sums = dynomite_base::text_file::read(&directory.join(SUMS), 16 << 20)
-            .map_err(|why| anyhow::anyhow!("it is not a complete backup: {SUMS} {why}"))?;
-        let verify = |name: &str| {
-            let wanted = sums.lines().filter_map(|line| line.split_once("  ")).find(|(_, file)| *file == name);
-            let (wanted, _) = wanted.filter(|_| !name.contains('/')).with_context(|| format!("{SUMS} lacks {name}"))?;
-            let found = checksum(&directory.join(name)).with_context(|| format!("{name} cannot be read"))?;
-            ensure!(found == wanted, "{name} is damaged: its checksum differs from that in {SUMS}");
-            Ok(())
+/// A backup whose files are verified.
+pub struct Backup {
+    pub manifest: Manifest,
+    /// The code of its function libraries.
+    pub libraries: Vec<Vec<u8>>,
+}
+
+/// Returns the checksum and the file in a line of `sha256sum`, also with its options `--binary` and `--tag`.
+fn sum_in(line: &str) -> Option<(String, &str)> {
+    let (sum, file) = match line.strip_prefix("SHA256 (") {
+        Some(tagged) => tagged.rsplit_once(") = ").map(|(file, sum)| (sum, file))?,
+        None => line.split_once(' ').map(|(sum, file)| (sum, file.strip_prefix([' ', '*']).unwrap_or(file)))?,
+    };
+    Some((sum.trim().to_ascii_lowercase(), file.strip_prefix("./").unwrap_or(file)))
+}
+
+impl Backup {
+    pub fn load(directory: &Path) -> anyhow::Result<Backup> {
+        let sums = text_file::read(&directory.join(SUMS), TEXT_BYTES_MAX)
+            .map_err(|why| anyhow!("it is not a complete backup: {SUMS} {why}"))?;
+        let sum_of = |name: &str| {
+            let line = sums.lines().filter_map(sum_in).find(|(_, file)| *file == name && !name.contains('/'));
+            line.map(|(sum, _)| sum).with_context(|| format!("{SUMS} lacks {name}"))
         };
-        verify(MANIFEST)?;
-        let document: serde_json::Value = serde_json::from_slice(&fs::read(directory.join(MANIFEST))?)?;
+        let damaged = |name: &str| anyhow!("{name} is damaged: its checksum differs from that in {SUMS}");
+        // A transfer or an editor may have changed the line ends or the encoding.
+        let read_text = |name: &str| {
+            let wanted = sum_of(name)?;
+            let bytes =
+                text_file::read_bytes(&directory.join(name), TEXT_BYTES_MAX).map_err(|why| anyhow!("{name} {why}"))?;
+            let plain = text_file::decode(&bytes).map(String::into_bytes);
+            let is_original = |form: &Vec<u8>| hex(&Sha256::digest(form)) == wanted;
+            [bytes].into_iter().chain(plain).find(is_original).ok_or_else(|| damaged(name))
+        };
+        let text = text_file::decode(&read_text(MANIFEST)?).map_err(|why| anyhow!("{MANIFEST} {why}"))?;
+        let document: serde_json::Value = serde_json::from_str(&text).context(MANIFEST)?;
         let format = &document["format"];
         ensure!(*format == FORMAT, "it has format {format}, and this program knows format {FORMAT}");
         let manifest: Manifest = serde_json::from_value(document).context(MANIFEST)?;
-        manifest.files().try_for_each(verify)?;
-        Ok(manifest)
+        for Range { file, .. } in &manifest.ranges {
+            let wanted = sum_of(file)?;
+            let found = checksum(&directory.join(file)).with_context(|| format!("{file} cannot be read"))?;
+            ensure!(found == wanted, damaged(file));
+        }
+        let libraries = manifest.libraries.iter().map(|name| read_text(name)).collect::<anyhow::Result<_>>()?;
+        Ok(Backup { manifest, libraries })
     }
 }

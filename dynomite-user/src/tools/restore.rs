@@ -1,7 +1,6 @@
 //! `dynomite restore`: reads the whole backup once to check it, and a second time to write its keys into the cluster.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
@@ -9,13 +8,13 @@ use anyhow::{Context as _, anyhow, ensure};
 use dynomite_protocol::Database;
 use dynomite_replication::Conversation;
 use dynomite_ring::{HashKind, HashTag, Partitioner};
-use dynomite_tls::operators;
 
 use super::copy::{self, Key, Target};
 use super::loader::{self, Loader};
-use super::manifest::Manifest;
+use super::manifest::{Backup, Manifest};
+use super::modules::{self, Module};
 use super::say;
-use crate::admin::client::{self, Operator};
+use crate::admin::client;
 use crate::config::Config;
 use crate::progress::Progress;
 
@@ -30,10 +29,13 @@ pub struct Args {
     /// The program that reads the RDB files [default: redis-server or valkey-server]
     #[arg(long, value_name = "PROGRAM")]
     server: Option<PathBuf>,
+    /// A module that this program needs for the backup's types [default: those of this node's datastore]
+    #[arg(long, value_name = "FILE")]
+    module: Vec<PathBuf>,
 }
 
 pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
-    let (manifest, keys) = examine(args, config).context("nothing was restored")?;
+    let (Backup { manifest, libraries }, keys) = examine(args, config).context("nothing was restored")?;
     let (mut target, mut copied, mut progress) = (Target::connect(config)?, 0, Progress::new());
     let mut write = || {
         each_key(args, &manifest, config, |source, database, batch| {
@@ -43,7 +45,7 @@ pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
             progress.show(|| format!("{copied} of {keys} keys are restored"));
             Ok(())
         })?;
-        manifest.libraries.iter().try_for_each(|name| target.load(&fs::read(args.directory.join(name))?).map(drop))
+        libraries.iter().try_for_each(|code| target.load(code).map(drop))
     };
     write().with_context(|| format!("the restore has stopped after {copied} keys, and can be repeated"))?;
     drop(progress);
@@ -59,17 +61,16 @@ pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
 
 /// The backup is the operator's answer to a loss of writes, so the cluster stops reporting that.
 fn accept_loss(config: &Config) -> Result<(), String> {
-    let tls = (!config.stats_tls.are_absent()).then(|| operators::client(&config.stats_tls));
-    let token = std::env::var(client::ADMIN_TOKEN).ok().or(config.admin_token.clone());
-    let operator = Operator { token, tls: tls.transpose().map_err(|why| format!("stats_tls: {why}"))? };
+    let operator = crate::daemon::operator_of(config)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|why| why.to_string())?;
     let stats = &config.stats_listen;
     runtime.block_on(client::change(stats.local_host(), stats.port, &["accept-loss"], &operator)).map(drop)
 }
 
-/// Checks the backup, says what it overwrites, and asks. Returns its manifest and the number of its keys.
-fn examine(args: &Args, config: &Config) -> anyhow::Result<(Manifest, u64)> {
-    let manifest = Manifest::load(&args.directory).with_context(|| args.directory.display().to_string())?;
+/// Checks the backup, says what it overwrites, and asks. Returns it with the number of its keys.
+fn examine(args: &Args, config: &Config) -> anyhow::Result<(Backup, u64)> {
+    let Backup { manifest, libraries } =
+        Backup::load(&args.directory).with_context(|| args.directory.display().to_string())?;
     let (mut target, mut progress, mut keys, mut existing) = (Target::connect(config)?, Progress::new(), 0, 0);
     each_key(args, &manifest, config, |_, database, batch| {
         target.select(database)?;
@@ -96,7 +97,7 @@ fn examine(args: &Args, config: &Config) -> anyhow::Result<(Manifest, u64)> {
         io::stdin().read_line(&mut answer)?;
         ensure!(["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()), "answer yes, or pass --yes");
     }
-    Ok((manifest, keys))
+    Ok((Backup { manifest, libraries }, keys))
 }
 
 /// Loads one file after the other, and passes on the keys that its node owned.
@@ -113,10 +114,19 @@ fn each_key(
     let ring: BTreeMap<u32, usize> =
         ranges.flat_map(|(at, range)| range.tokens.iter().map(move |end| (*end, at))).collect();
     let owner = |key: &[u8]| ring.range(partitioner.token(key).0..).chain(&ring).next().map(|(_, at)| *at);
+    let given = |path: &PathBuf| {
+        let path = path.canonicalize().with_context(|| format!("--module {}", path.display()))?;
+        Ok(Module { name: String::new(), path: Some(path), arguments: Vec::new() })
+    };
+    let modules = match args.module.is_empty() {
+        true => modules::of_datastore(config).unwrap_or_default(),
+        false => args.module.iter().map(given).collect::<anyhow::Result<_>>()?,
+    };
+    let options = modules::options(&modules);
     for (at, range) in manifest.ranges.iter().enumerate() {
         let program = args.server.clone().map_or_else(|| loader::program_for(&range.datastore), Ok)?;
         let client = Config { databases: Some(manifest.databases), ..copy::anonymous(config, manifest.database) };
-        let (_loader, mut source) = Loader::start(&program, &args.directory.join(&range.file), &client)
+        let (_loader, mut source) = Loader::start(&program, &options, &args.directory.join(&range.file), &client)
             .with_context(|| format!("{} is from {}", range.file, range.datastore.escape_debug()))?;
         for database in source.used_databases()? {
             source.select(database)?;

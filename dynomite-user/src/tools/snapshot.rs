@@ -9,6 +9,7 @@ use anyhow::{Context as _, bail, ensure};
 use dynomite_base::{ConfiguredAddress, HostPort};
 use dynomite_protocol::peer::{self, Message};
 use dynomite_protocol::resp::encode;
+use dynomite_protocol::resp::info_fields::value_of;
 use dynomite_replication::Duplex;
 use dynomite_tls::{Connector as _, MemberNames, Migration, ToMember};
 use rustls::StreamOwned;
@@ -37,10 +38,13 @@ pub fn save(config: &Config, member: &MemberRow, path: &Path) -> anyhow::Result<
     let length: u64 = ask(&mut connection, &["INFO", "server"])?.parse()?;
     let mut info = String::new();
     (&mut connection).take(length + 2).read_to_string(&mut info)?;
-    let version = |name: &str| {
-        Some(format!("{name} {}", dynomite_protocol::resp::info_fields::value_of(&info, &format!("{name}_version"))?))
-    };
+    let version = |name: &str| Some(format!("{name} {}", value_of(&info, &format!("{name}_version"))?));
     ask(&mut connection, &["REPLCONF", "capa", "eof"])?;
+    // Valkey assumes an old replica otherwise, and fails at a value that the old format lacks. Earlier releases refuse the word.
+    if let Some(version) = value_of(&info, "valkey_version") {
+        send(&mut connection, &["REPLCONF", "version", &version])?;
+        line(&mut connection)?;
+    }
     // With this the datastore keeps no writes for us meanwhile. Redis before 6.2 refuses it, and keeps them.
     send(&mut connection, &["REPLCONF", "rdb-only", "1"])?;
     line(&mut connection)?;

@@ -232,7 +232,10 @@ fn latencies(frame: &mut Frame, area: Rect, history: &History) {
     });
     let widths = [Constraint::Length(10), Constraint::Fill(1), Constraint::Fill(1), Constraint::Fill(1)];
     let head = Row::new(["", "50 %", "99 %", "99.9 %"].map(str::to_owned).into_iter().map(right_after_the_first()));
-    frame.render_widget(Table::new(rows, widths).header(head.dim()).block(block(" Latency ")), area);
+    let stages = history.now.stage_shares(history.earlier());
+    let stages: String = stages.iter().map(|(stage, share)| format!(" {stage} {:.0} % ", share * 100.0)).collect();
+    let block = block(" Latency ").title_bottom(Line::from(stages).not_dim());
+    frame.render_widget(Table::new(rows, widths).header(head.dim()).block(block), area);
 }
 
 /// Numbers are aligned to the right.
@@ -303,7 +306,9 @@ fn slow_log(frame: &mut Frame, area: Rect, history: &mut History) {
     let rows = history.now.slow_log.iter().map(|entry| {
         let size = short(entry.request_bytes.max(entry.reply_bytes) as f64);
         let (ago, took) = (duration(entry.age_seconds), seconds(entry.duration_seconds));
-        Row::new([format!("{ago} ago"), took, format!("{size}B"), entry.command.clone(), entry.key.clone()])
+        let key =
+            entry.slowest_stage.as_ref().map_or_else(|| entry.key.clone(), |stage| format!("({stage}) {}", entry.key));
+        Row::new([format!("{ago} ago"), took, format!("{size}B"), entry.command.clone(), key])
     });
     let widths = [
         Constraint::Length(8),

@@ -186,3 +186,19 @@ fn the_error_for_keys_of_different_owners_names_their_prefix() {
         cluster.client(0).ask(&format!("EVAL return 2 {lock} {signal}")).text().contains("hash_prefixes: ['lock']")
     );
 }
+
+#[test]
+fn a_blocked_client_waits_on_through_a_restart_of_its_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let shape = Shape::log(1, 3, 1).line(&format!("state_directory: {}", directory.path().display()));
+    let Some(mut cluster) = Cluster::start(shape.line("write_consistency: dc_quorum")) else { return };
+    for round in 0..12 {
+        cluster.until_led();
+        let mut blocked = cluster.client(round % 3);
+        blocked.send(&words("BLPOP queue 0"));
+        cluster.members[round % 3].node.replace().unwrap();
+        cluster.until_led();
+        assert_eq!(cluster.client(0).ask(&format!("RPUSH queue {round}")), Value::Integer(1));
+        assert_eq!(blocked.reply().elements().last().map(Value::text), Some(round.to_string()));
+    }
+}

@@ -69,7 +69,7 @@ fn a_node_that_was_removed_is_no_peer_any_more() {
 }
 
 #[test]
-fn the_command_that_status_names_ends_a_wait_for_lost_replicas() {
+fn the_removal_of_a_lost_majority_is_not_advised_says_what_it_loses_and_ends_the_wait() {
     let shape = Shape::log(1, 3, 1).line("enable_gossip: true").line("write_consistency: dc_quorum");
     let Some(mut cluster) = Cluster::start(shape) else { return };
     cluster.until_led();
@@ -78,11 +78,15 @@ fn the_command_that_status_names_ends_a_wait_for_lost_replicas() {
     cluster.until_equal();
     let lost: Vec<String> = cluster.members.drain(1..).map(|member| member.node.peer_address().to_string()).collect();
     let command = format!("remove {}", lost.join(","));
-    until("status names the command", || admin(host, "status").1.contains(&format!("`dynomite admin {command}`")));
+    let waiting = format!("NO LEADER without {}", lost.join(", "));
+    until("status names the replicas", || admin(host, "status").1.contains(&waiting));
+    let status = admin(host, "status").1;
+    assert!(status.contains("docs/recovery.md") && !status.contains("admin remove"), "{status}");
     let (code, _, error) = admin(host, &format!("remove {},127.0.0.1:1", lost[0]));
     assert!(code == Some(1) && error.contains("no other member has this address"), "{error}");
-    assert!(admin(host, "status").1.contains(&command));
-    assert_eq!(admin(host, &command).0, Some(0));
+    assert!(admin(host, "status").1.contains(&waiting));
+    let (code, _, warning) = admin(host, &command);
+    assert!(code == Some(0) && warning.contains("replicas for 100 % of the keys"), "{warning}");
     until("the members are removed", || cluster.members[0].node.log().contains("the cluster has 1 nodes now"));
     assert_eq!(client.ask("INCR n"), Value::Integer(2));
 }

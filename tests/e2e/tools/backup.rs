@@ -3,7 +3,7 @@
 use std::fs;
 
 use dynomite_tests::datastore::with_newer;
-use dynomite_tests::{Cluster, Shape, Value};
+use dynomite_tests::{Cluster, Datastore, Kind, Node, Shape, Value};
 
 use super::{fill, read_all, run};
 
@@ -110,4 +110,75 @@ fn keys_with_a_hash_prefix_stay_together_and_are_restored_without_it() {
     run(&old.members[0].node.write_configuration(), &format!("backup {path}"), 0);
     run(&new.members[0].node.write_configuration(), &format!("restore {path} --yes"), 0);
     assert_eq!(new.client(1).ask(&exists), Value::Integer(40));
+}
+
+#[test]
+fn a_hash_field_with_a_deadline_is_saved_and_restored() {
+    with_newer(|| {
+        let Some(cluster) = start(Shape::log(1, 2, 1), true) else { return };
+        let (mut client, file, directory) =
+            (cluster.client(0), cluster.members[0].node.write_configuration(), tempfile::tempdir().unwrap());
+        ["HSET h f v", "HPEXPIREAT h 4000000000000 FIELDS 1 f"]
+            .into_iter()
+            .for_each(|line| assert!(!client.ask(line).is_error()));
+        cluster.until_equal();
+        run(&file, &format!("backup {}", directory.path().display()), 0);
+        client.ask("DEL h");
+        let program = cluster.members[0].datastore.as_ref().unwrap().program().display();
+        run(&file, &format!("restore {} --yes --server {program}", directory.path().display()), 0);
+        assert_eq!(client.ask("HPEXPIRETIME h FIELDS 1 f").elements(), [Value::Integer(4_000_000_000_000)]);
+    });
+}
+
+#[test]
+fn the_type_of_a_module_is_restored() {
+    let (Some(compiler), directory) = (dynomite_tests::need("cc"), tempfile::tempdir().unwrap()) else { return };
+    let (module, backup) = (directory.path().join("sample.so"), directory.path().join("backup"));
+    let source = crate::manual::file("tests/e2e/tools/samples/module.c");
+    assert!(
+        std::process::Command::new(compiler)
+            .args(["-shared", "-fPIC", "-o"])
+            .args([&module, &source])
+            .status()
+            .unwrap()
+            .success()
+    );
+    let options = ["--loadmodule", module.to_str().unwrap(), "--repl-diskless-sync-delay", "0"];
+    let (Some(datastore), Some(bare)) = (Datastore::start_with(Kind::Redis, &options), Datastore::redis()) else {
+        return;
+    };
+    let [node, other] = [&datastore, &bare].map(Node::before);
+    ["SAMPLE.SET typed", "SET plain 1"]
+        .into_iter()
+        .for_each(|line| assert_eq!(datastore.client().ask(line), Value::ok()));
+    let (file, restore) = (node.write_configuration(), format!("restore {} --yes", backup.display()));
+    assert!(run(&file, &format!("backup {}", backup.display()), 0).contains("have the module sample"));
+    assert!(run(&other.write_configuration(), &restore, 1).contains("--module"));
+    for line in [restore.clone(), format!("{restore} --module {}", module.display())] {
+        datastore.client().ask("FLUSHALL");
+        assert!(run(&file, &line, 0).contains("2 keys and 0 function libraries are restored"));
+        assert_eq!(datastore.client().ask("TYPE typed").text(), "sample-ty");
+    }
+}
+
+#[test]
+fn a_backup_is_restored_after_its_text_files_have_changed_their_form() {
+    let Some(cluster) = start(Shape::log(1, 2, 1), true) else { return };
+    let (file, directory) = (cluster.members[0].node.write_configuration(), tempfile::tempdir().unwrap());
+    fill(&mut cluster.client(0));
+    cluster.until_equal();
+    run(&file, &format!("backup {}", directory.path().display()), 0);
+    let edit = |name: &str, change: &dyn Fn(String) -> String| {
+        fs::write(directory.path().join(name), change(fs::read_to_string(directory.path().join(name)).unwrap()))
+            .unwrap();
+    };
+    ["manifest.json", "library-0.lua"]
+        .into_iter()
+        .for_each(|name| edit(name, &|text| format!("\u{feff}{}", text.replace('\n', "\r\n"))));
+    let binary = |line: &str| line.split_once("  ").map(|(sum, name)| format!("{} *{name}\r\n", sum.to_uppercase()));
+    edit("SHA256SUMS", &|text| text.lines().filter_map(binary).collect());
+    let restore = format!("restore {} --yes", directory.path().display());
+    assert!(run(&file, &restore, 0).contains("306 keys and 1 function libraries are restored"));
+    edit("manifest.json", &|text| text.replace("murmur", "crc32"));
+    assert!(run(&file, &restore, 1).contains("manifest.json is damaged"));
 }

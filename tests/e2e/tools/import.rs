@@ -56,26 +56,115 @@ fn newer_datastores_are_imported() {
     with_newer(follow_writes);
 }
 
-#[test]
-fn an_import_that_misses_writes_fails() {
-    let (Some(cluster), Some(source)) = (Cluster::start(Shape::log(1, 2, 1)), Datastore::redis()) else { return };
-    let (file, directory) = (cluster.members[0].node.write_configuration(), tempfile::tempdir().unwrap());
-    let line = format!("import redis://{}", source.address());
+/// Starts an import, and waits for its first copy.
+fn begin(cluster: &Cluster, source: &Datastore, directory: &tempfile::TempDir) -> Process {
     cluster.until_led();
-    for (fault, error) in [
-        ("FLUSHALL", "was flushed"),
-        ("CLIENT KILL TYPE pubsub", "no longer reports its writes"),
-        ("SWAPDB 0 1", "SWAPDB"),
-    ] {
-        let mut import = Process::start(&command(&file, &line), &directory.path().join(fault)).unwrap();
-        until("the first copy is complete", || import.log().contains("To switch over"));
-        assert!(!source.client().ask(fault).is_error());
-        import.signal(Signal::SIGTERM);
-        assert_eq!(import.wait(TIMEOUT).and_then(|status| status.code()), Some(1), "{fault}");
-        assert!(import.log().contains(error) && import.log().contains("deleted meanwhile"), "{}", import.log());
+    let import =
+        command(&cluster.members[0].node.write_configuration(), &format!("import redis://{}", source.address()));
+    let import = Process::start(&import, &directory.path().join("log")).unwrap();
+    until("the first copy is complete", || import.log().contains("To switch over"));
+    import
+}
+
+#[track_caller]
+fn end(mut import: Process, code: i32) -> String {
+    import.signal(Signal::SIGTERM);
+    assert_eq!(import.wait(TIMEOUT).and_then(|status| status.code()), Some(code), "{}", import.log());
+    import.log()
+}
+
+#[test]
+fn an_import_survives_the_ordinary_events_at_its_source() {
+    let (Some(cluster), Some(source)) = (Cluster::start(Shape::log(1, 2, 2)), Datastore::redis()) else { return };
+    let (mut client, directory) = (cluster.client(0), tempfile::tempdir().unwrap());
+    source.client().ask("MSET a 0 b 0 c 0 d 0");
+    let import = begin(&cluster, &source, &directory);
+    assert_eq!(client.ask("SET own 1"), Value::ok());
+    let events = [
+        (&["CLIENT KILL TYPE pubsub", "DEL a", "SET b 1"][..], "b c d"),
+        (&["CLIENT KILL TYPE normal", "DEL b"], "c d"),
+        (&["SELECT 1", "SET e 1", "SWAPDB 0 1"], "e"),
+        (&["FLUSHALL", "SET f 1"], "f"),
+    ];
+    let copies = || import.log().matches("To switch over").count();
+    for (before, (lines, keys)) in (1..).zip(events) {
+        let mut writer = source.client();
+        writer.send(&lines.iter().flat_map(|line| dynomite_tests::resp::words(line)).collect::<Vec<u8>>());
+        lines.iter().for_each(|line| assert!(!writer.reply().is_error(), "{line}"));
+        until("all keys are compared again", || copies() > before);
+        until(lines[0], || {
+            let mut found: Vec<String> = client.ask("KEYS *").elements().iter().map(Value::text).collect();
+            found.sort();
+            found.join(" ") == format!("{keys} own")
+        });
     }
-    source.client().ask("SET k v");
-    assert_eq!(run(&file, &format!("{line} --once"), 0), "1 keys are imported.\n");
+    source.client().ask("CONFIG SET timeout 1");
+    std::thread::sleep(Duration::from_secs(3));
+    assert_eq!(copies(), 5, "an idle connection was closed");
+    assert!(end(import, 0).contains("The import is complete"));
+}
+
+#[test]
+fn an_import_keeps_the_keys_of_a_source_that_restarts_empty() {
+    let (Some(cluster), Some(mut source)) = (Cluster::start(Shape::log(1, 2, 1)), Datastore::redis()) else { return };
+    let directory = tempfile::tempdir().unwrap();
+    source.client().ask("MSET a 0 b 0");
+    let import = begin(&cluster, &source, &directory);
+    source.kill();
+    source.restart();
+    assert!(end(import, 1).contains("has restarted with 0 of its 2 keys"));
+    assert_eq!(cluster.client(0).ask("DBSIZE"), Value::Integer(2));
+}
+
+#[test]
+fn an_import_from_a_replica_is_complete_only_with_the_last_writes_of_its_primary() {
+    let options = ["--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "1"];
+    let (Some(cluster), Some(primary)) =
+        (Cluster::start(Shape::log(1, 2, 1)), Datastore::start_with(Kind::Redis, &options))
+    else {
+        return;
+    };
+    let (replica, directory) = (Datastore::redis().unwrap(), tempfile::tempdir().unwrap());
+    let link = |port: u16, status: &str| {
+        replica.client().ask(&format!("REPLICAOF {} {port}", primary.host.0));
+        until(status, || {
+            replica.client().ask("INFO replication").text().contains(&format!("master_link_status:{status}"))
+        });
+    };
+    link(primary.address().port(), "up");
+    let import = begin(&cluster, &replica, &directory);
+    link(1, "down");
+    let line = format!("import redis://{} --once", replica.address());
+    assert!(run(&cluster.members[0].node.write_configuration(), &line, 1).contains("link to its primary is down"));
+    primary.client().ask("SET late 1");
+    import.signal(Signal::SIGTERM);
+    until("the import waits", || import.log().contains("link to its primary is down"));
+    link(primary.address().port(), "up");
+    let mut import = import;
+    assert!(import.wait(TIMEOUT).is_some_and(|status| status.success()), "{}", import.log());
+    assert_eq!(cluster.client(0).ask("GET late").text(), "1");
+}
+
+#[test]
+fn large_keys_are_imported_once_and_wrong_arguments_show_no_password() {
+    let (Some(cluster), Some(source)) = (Cluster::start(Shape::log(1, 2, 1)), Datastore::redis()) else { return };
+    let (file, line) = (cluster.members[0].node.write_configuration(), format!("import redis://{}", source.address()));
+    cluster.until_led();
+    let refused = run(&file, &format!("{line} redis://:secret@host"), 1);
+    assert!(refused.contains("import takes one URL") && !refused.contains("secret"), "{refused}");
+    source.client().call(["EVAL", "for i = 1, 600000 do redis.call('HSET', KEYS[1], 'field' .. i, i) end", "1", "k"]);
+    let others = "for i = 1, 101000 do redis.call('SADD', 's', 'm' .. i) redis.call('ZADD', 'z', i / 7, i) end";
+    source.client().call(["EVAL", others, "0"]);
+    source.client().ask("ZADD z -inf low inf high 1e-310 tiny");
+    source.client().call(["HSET", "k", "packed", &"ab".repeat(500)]);
+    source.client().ask("EXPIRE z 1000");
+    assert_eq!(cluster.client(0).ask("SET s old"), Value::ok());
+    assert_eq!(source.client().ask("CONFIG SET timeout 1"), Value::ok());
+    let said = run(&file, &format!("{line} --once"), 0);
+    assert!(said.starts_with("3 keys are imported.\n"), "{said}");
+    for line in ["HLEN k", "HMGET k field7 packed", "SCARD s", "ZRANGE z 0 -1 WITHSCORES", "PEXPIRETIME z", "TTL k"] {
+        assert!(cluster.client(0).ask(line) == source.client().ask(line), "{line}");
+    }
     assert!(
         run(&file, &format!("import redis://{}", cluster.members[1].node.address()), 1).contains("is a Dynomite node")
     );

@@ -20,7 +20,7 @@ pub fn read_lossy(path: &Path, bytes_max: usize) -> Result<String, String> {
 }
 
 /// Does not rely on the size in the metadata, which is zero for pipes and devices.
-fn read_bytes(path: &Path, bytes_max: usize) -> Result<Vec<u8>, String> {
+pub fn read_bytes(path: &Path, bytes_max: usize) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(bytes_max as u64 + 1).read_to_end(&mut bytes));
     match read.map_err(|error| format!("cannot be read: {error}"))? > bytes_max {

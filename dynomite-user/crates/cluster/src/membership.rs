@@ -204,20 +204,17 @@ impl Membership {
         self.records.get(&peer).copied().unwrap_or(CONFIGURED)
     }
 
-    /// Returns the nodes that have left and may come back: those that the configuration or the list of seeds still has. They may
-    /// connect, and are members again when they say so. The same holds for nodes that have not confirmed their places.
+    /// Returns the nodes that are no members and may connect: those of the list of seeds, those of the configuration that have
+    /// left, and those that have not confirmed their places. A node that was replaced learns in this way that it must stop.
     pub fn expected(&self) -> Vec<Node> {
-        let is_listed = |node: &Node| {
-            let is_same = |seed: &Node| (&seed.host, seed.port) == (&node.host, node.port);
-            self.configured.find(&node.host, node.port).is_some() || self.seeds.iter().any(is_same)
-        };
-        self.left
-            .iter()
-            .map(|(node, _)| node)
-            .filter(|node| is_listed(node))
-            .chain(self.unconfirmed())
-            .cloned()
-            .collect()
+        let left = self.left.iter().map(|(node, _)| node);
+        let configured = left.filter(|node| self.configured.find(&node.host, node.port).is_some());
+        let listed = self.seeds.iter().filter(|node| !shares_place(self.topology.own(), node));
+        let mut known: HashSet<(&str, u16)> =
+            self.topology.nodes().map(|(_, node)| (node.host.as_str(), node.port)).collect();
+        let others = configured.chain(listed).filter(|node| known.insert((node.host.as_str(), node.port)));
+        let is_unconfirmed = |node: &Node| self.unconfirmed().any(|claimed| claimed == node);
+        others.filter(|node| !is_unconfirmed(node)).chain(self.unconfirmed()).cloned().collect()
     }
 
     /// Takes a complete list of seeds. New nodes are added, or replace the node that had their token; nodes that are missing in

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dynomite_base::{Moment, StageTimes};
 use dynomite_protocol::Database;
 use dynomite_ring::{PeerId, TokenSet};
 use serde::{Deserialize, Serialize};
@@ -66,6 +67,9 @@ pub struct Call {
     /// The number of requests, if the call comes from a worker.
     #[serde(skip)]
     pub requests: u32,
+    /// The arrival of its first request, if the call comes from a worker.
+    #[serde(skip)]
+    pub started: Option<Moment>,
     /// The call is a WAIT, whose client and time are in `wait`.
     #[serde(skip)]
     pub census: Option<Box<Census>>,
@@ -165,6 +169,8 @@ pub struct Replies {
     pub is_unapplied: bool,
     #[serde(skip)]
     pub last_writes: Vec<LastWrite>,
+    #[serde(skip)]
+    pub stages: StageTimes,
 }
 
 impl Replies {

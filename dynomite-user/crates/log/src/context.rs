@@ -19,6 +19,7 @@ use crate::rules::invariant;
 use crate::settings::{Names, Settings};
 use crate::stamps::Stamps;
 use crate::status::Counts;
+use crate::stopwatch::Lap;
 use crate::view::View;
 use crate::waiters::Waiters;
 use crate::watches::Watches;
@@ -46,6 +47,8 @@ pub struct ShardOutput {
 pub enum Event {
     /// A task was executed. The vector includes its entry.
     Done(u64, Outcome, Vector),
+    /// The datastore got the batch with a task at the first lap, and answered at the second one.
+    Executed(u64, [Lap; 2]),
     /// A task was not executed, and may be routed again.
     Returned(u64),
     /// The same, but the datastore may have executed it.

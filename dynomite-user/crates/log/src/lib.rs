@@ -62,6 +62,7 @@ mod shard;
 mod stale;
 mod stamps;
 mod status;
+mod stopwatch;
 mod store;
 mod version;
 mod view;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dynomite_base::MissedWrite;
+use dynomite_base::{MissedWrite, StageTimes};
 
 use crate::fault::Fault;
 use crate::message::Fitness;
@@ -15,6 +15,8 @@ pub enum Observation {
     Batch { reads: u32, writes: u32, took: Duration },
     /// A call to another node has ended. `took` is `None` if it has waited there for an element.
     Call { to: NodeId, requests: u32, took: Option<Duration>, end: CallEnd },
+    /// A call of a worker or of another node has ended at this node.
+    Stages { requests: u32, times: StageTimes },
     /// This replica has executed writes that another one cannot apply now.
     Missed { by: NodeId, writes: u32, why: MissedWrite },
 }

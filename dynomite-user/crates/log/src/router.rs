@@ -30,6 +30,7 @@ use crate::message::Route;
 use crate::outbox::Load;
 use crate::position::{NodeId, Vector};
 use crate::replica::{Job, RemoteCaller, Replica};
+use crate::stopwatch::{Lap, Stopwatch};
 use crate::version::Version;
 use acknowledged::Acknowledged;
 use choice::{Choice, choose};
@@ -115,7 +116,9 @@ impl Router {
     /// Returns true if no call is in progress, apart from those that wait.
     pub fn is_quiet(&self) -> bool {
         let is_independent = |task: &Task| {
+            // Before the other node has answered `Parked`, a closed link would leave the outcome unknown.
             let waits_elsewhere = matches!(task.state, State::Sent { is_home: true, .. })
+                && task.is_parked_elsewhere()
                 && task.blocking.as_ref().is_some_and(|blocking| !blocking.is_recalled);
             matches!(task.sender, Sender::Worker(_)) && (matches!(task.state, State::Waiting(_)) || waits_elsewhere)
         };
@@ -156,6 +159,7 @@ impl Router {
         let is_routed_here = !matches!(route, Some(Route::Final { .. }));
         let contested = if is_routed_here { self.find_contested(&call, replica, cx) } else { Vec::new() };
         let task = Task {
+            stopwatch: Stopwatch::start(Lap { at: call.started.unwrap_or(cx.now), ..cx.lap() }),
             call: call.into(),
             contested,
             sender,

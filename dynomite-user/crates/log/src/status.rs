@@ -95,6 +95,12 @@ pub struct Status {
     pub bytes: usize,
     /// How much of their room the keys of reduced entries take, in the fullest shard. 0: no entry is reduced.
     pub reduced_percent: u64,
+    /// How much of their room in memory and on disk the entries take that another replica lacks, in the fullest shard.
+    pub backlog_percent: u64,
+    /// Another replica lacks entries that neither the memory nor the files have any more.
+    pub has_overflowed: bool,
+    /// The datastore gets all keys from another replica, or looks for one.
+    pub is_rebuilding: bool,
     pub is_full: bool,
     /// A majority of the replicas disagrees with this node's clock.
     pub has_wrong_clock: bool,
@@ -143,6 +149,9 @@ impl Status {
         }
         self.diverged_entries = [0, 1].map(|side| self.diverged_entries[side] + shard.diverged_entries[side]);
         self.reduced_percent = self.reduced_percent.max(shard.reduced_percent);
+        self.backlog_percent = self.backlog_percent.max(shard.backlog_percent);
+        self.has_overflowed |= shard.has_overflowed;
+        self.is_rebuilding |= shard.is_rebuilding;
         self.is_full |= shard.is_full;
         self.has_wrong_clock |= shard.has_wrong_clock;
         self.has_foreign_keys |= shard.has_foreign_keys;

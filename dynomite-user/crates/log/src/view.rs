@@ -2,6 +2,7 @@
 //! Only the shard and the writer set them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dynomite_base::Moment;
 use dynomite_protocol::Database;
@@ -16,6 +17,7 @@ use crate::outbox::Load;
 use crate::peers::Peers;
 use crate::position::NodeId;
 use crate::settings::Settings;
+use crate::stopwatch::Lap;
 use crate::version::Version;
 
 /// See `View::lead_rank`.
@@ -36,6 +38,8 @@ pub struct View {
     pub members: Members,
     pub peers: Peers,
     pub now: Moment,
+    /// The time that the writer's caller has spent on the files so far.
+    pub on_disk: Duration,
     /// The time by which the datastore expires keys.
     pub wall_micros: u64,
     pub clocks: Clocks,
@@ -76,6 +80,11 @@ impl View {
     pub fn set_time(&mut self, now: Moment, wall_micros: u64) -> bool {
         (self.now, self.wall_micros) = (now, self.clocks.of_datastore(wall_micros));
         self.clocks.set_time(now, self.wall_micros)
+    }
+
+    #[inline]
+    pub fn lap(&self) -> Lap {
+        Lap { at: self.now, on_disk: self.on_disk }
     }
 
     /// Returns true if this node's clock is wrong, and a replica of its datacenter has a right one. Its calls then wait for that

@@ -30,9 +30,10 @@ mod versions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use dynomite_base::Moment;
+use dynomite_base::{Moment, Stage};
 use smallvec::SmallVec;
 
 use crate::call::{Caller, Outcome};
@@ -131,6 +132,26 @@ impl Writer {
             if shard.cx.view.set_time(now, wall_micros) {
                 shard.wakes_at = Moment(0);
             }
+        }
+    }
+
+    /// The caller has needed this time for the files of an output, whose answers have waited for that.
+    pub fn on_files_written(&mut self, took: Duration, output: &mut Output) {
+        self.cx.view.on_disk += took;
+        self.shards.values_mut().for_each(|shard| shard.cx.view.on_disk += took);
+        let replies = output.answers.iter_mut().filter_map(|(_, outcome)| outcome.as_mut().ok());
+        let observed = output.observations.iter_mut().filter_map(|observation| match observation {
+            Observation::Stages { times, .. } => Some(times),
+            _ => None,
+        });
+        replies.map(|replies| &mut replies.stages).chain(observed).for_each(|times| times.add(Stage::Disk, took));
+    }
+
+    /// Sets the commands at the start of the next connection to the datastore. Call it while there is none.
+    pub fn set_greeting(&mut self, greeting: Vec<Vec<u8>>) {
+        if self.cx.settings.greeting != greeting {
+            let settings = Arc::new(Settings { greeting, ..Settings::clone(&self.cx.settings) });
+            self.set_all(|view| view.settings = settings.clone());
         }
     }
 

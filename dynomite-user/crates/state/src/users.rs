@@ -47,7 +47,12 @@ impl Accounts {
     /// everything stays as it was.
     pub fn reload_users(&self) -> Result<(), String> {
         let source = lock(&self.user_source);
-        let mut users = source.as_ref().ok_or("this node has no acl_file")?()?;
+        self.replace_users(source.as_ref().ok_or("this node has no acl_file")?()?);
+        Ok(())
+    }
+
+    /// Disconnects the clients whose users are changed or removed.
+    pub fn replace_users(&self, mut users: Users) {
         {
             let mut current = lock(&self.users);
             users.succeed(&current);
@@ -56,7 +61,6 @@ impl Accounts {
         let revoked = self.clients.roster().iter().filter(|(_, info)| info.is_revoked()).map(|(id, _)| *id).collect();
         self.clients.close_clients(revoked);
         self.changes.notify(&Change::Users);
-        Ok(())
     }
 
     /// The wrong passwords of clients. Lock it only briefly: when a client logs in.

@@ -3,10 +3,12 @@
 use jiff::{Timestamp, tz::TimeZone};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, date_time_ymd,
+    KeyUsagePurpose, PublicKeyData as _, date_time_ymd,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+
+use crate::validity;
 
 /// A certificate and its private key, in PEM format.
 pub struct KeyedCertificate {
@@ -30,38 +32,52 @@ fn params(names: Vec<String>, subject: &str, days: i64) -> Result<CertificatePar
     Ok(params)
 }
 
-pub fn subject(cluster: &str) -> String {
-    format!("Dynomite CA of {cluster}")
-}
-
-/// Returns true if one of these authorities has the name of a certificate's issuer. All are in PEM format.
-pub fn has_issuer(authorities: &str, certificate: &str) -> bool {
-    let Ok(certificate) = CertificateDer::from_pem_slice(certificate.as_bytes()) else { return false };
-    let Ok(certificate) = webpki::EndEntityCert::try_from(&certificate) else { return false };
-    CertificateDer::pem_slice_iter(authorities.as_bytes()).flatten().any(|authority| {
-        webpki::anchor_from_trusted_cert(&authority).is_ok_and(|anchor| *anchor.subject == *certificate.issuer())
-    })
-}
-
-fn authority_params(cluster: &str) -> Result<CertificateParams, rcgen::Error> {
-    let mut params = params(Vec::new(), &subject(cluster), AUTHORITY_DAYS)?;
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    Ok(params)
-}
-
+/// Creates a CA. Its subject is unique, because some programs try only the first of two CAs with one name.
 pub fn create(cluster: &str) -> Result<KeyedCertificate, rcgen::Error> {
     let key = KeyPair::generate()?;
-    Ok(KeyedCertificate { certificate: authority_params(cluster)?.self_signed(&key)?.pem(), key: key.serialize_pem() })
+    let suffix = dynomite_base::hex(key.der_bytes().last_chunk::<4>().unwrap_or(&[0; 4]));
+    let mut params = params(Vec::new(), &format!("Dynomite CA {suffix} of {cluster:.40}"), AUTHORITY_DAYS)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    Ok(KeyedCertificate { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
 }
 
-/// Issues the certificate of a node. `cluster` and `authority_key` are those of `create`.
-pub fn issue(cluster: &str, authority_key: &str, host: &str) -> Result<KeyedCertificate, rcgen::Error> {
-    let issuer = Issuer::new(authority_params(cluster)?, KeyPair::from_pem(authority_key)?);
-    let (mut params, key) = (params(vec![host.to_owned()], host, NODE_DAYS)?, KeyPair::generate()?);
-    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    params.use_authority_key_identifier_extension = true;
-    Ok(KeyedCertificate { certificate: params.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() })
+/// A CA with its private key.
+pub struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    /// Its certificate alone, in PEM format.
+    pub certificate: String,
+    /// The name under which nodes report it.
+    pub name: String,
+}
+
+impl Authority {
+    /// Takes the one of these certificates that belongs to the key. Both are in PEM format.
+    pub fn of(certificates: &str, key: &str) -> Result<Authority, String> {
+        let key =
+            KeyPair::from_pem(key).map_err(|_| "the key is not a private key in PEM format without a password")?;
+        let has_key = |(_, certificate): &(&str, CertificateDer<'_>)| {
+            let anchor = webpki::anchor_from_trusted_cert(certificate);
+            anchor.is_ok_and(|anchor| anchor.subject_public_key_info.ends_with(key.der_bytes()))
+        };
+        let blocks = certificates.split_inclusive("-----END CERTIFICATE-----\n");
+        let mut parsed = blocks.filter_map(|text| Some((text, CertificateDer::from_pem_slice(text.as_bytes()).ok()?)));
+        let (text, certificate) = parsed.find(has_key).ok_or("no certificate belongs to the key")?;
+        let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(|error| error.to_string())?;
+        Ok(Authority {
+            issuer,
+            certificate: text.to_owned(),
+            name: validity::key_name(&certificate).unwrap_or_default(),
+        })
+    }
+
+    /// Issues the certificate of a node.
+    pub fn issue(&self, host: &str) -> Result<KeyedCertificate, rcgen::Error> {
+        let (mut params, key) = (params(vec![host.to_owned()], host, NODE_DAYS)?, KeyPair::generate()?);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.use_authority_key_identifier_extension = true;
+        Ok(KeyedCertificate { certificate: params.signed_by(&key, &self.issuer)?.pem(), key: key.serialize_pem() })
+    }
 }
 
 #[cfg(test)]
@@ -69,10 +85,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_authority_with_another_name_is_no_issuer() {
-        let [own, other] = ["own", "other"].map(|cluster| create(cluster).unwrap());
-        let issued = issue("own", &own.key, "host").unwrap().certificate;
-        assert!(!has_issuer(&other.certificate, &issued));
-        assert!(has_issuer(&(other.certificate + &own.certificate), &issued));
+    fn the_key_selects_its_certificate() {
+        let [own, other] = ["one", "one"].map(|cluster| create(cluster).unwrap());
+        assert_eq!(Authority::of(&other.certificate, &own.key).err().unwrap(), "no certificate belongs to the key");
+        let both = other.certificate + &own.certificate;
+        let [found, second] = [&own.key, &other.key].map(|key| Authority::of(&both, key).unwrap());
+        assert_eq!(found.certificate, own.certificate);
+        assert_ne!(found.name, second.name);
     }
 }

@@ -10,7 +10,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
-use super::{Watched, validity};
+use super::{Expiry, Watched, validity};
 
 /// The CA bundle of an operating system has about 200 KB.
 const PEM_BYTES_MAX: usize = 16 << 20;
@@ -42,6 +42,8 @@ pub struct LoadedFiles {
     /// `None`: no certificate is configured.
     pub identity: Option<Identity>,
     pub roots: Option<Arc<RootCertStore>>,
+    /// The certificates of `ca`.
+    pub authorities: Vec<CertificateDer<'static>>,
 }
 
 impl Files {
@@ -67,11 +69,9 @@ impl Files {
             (Some(_), None) => return Err("there is a certificate, but no key".to_owned()),
             (None, Some(_)) => return Err("there is a key, but no certificate".to_owned()),
         };
-        let roots = match &self.ca {
-            Some(path) => Some(Arc::new(roots(path)?)),
-            None => None,
-        };
-        Ok(LoadedFiles { identity, roots })
+        let authorities = self.ca.as_deref().map(certificates).transpose()?.unwrap_or_default();
+        let roots = self.ca.as_deref().map(|path| roots(path, &authorities).map(Arc::new)).transpose()?;
+        Ok(LoadedFiles { identity, roots, authorities })
     }
 
     /// Returns what changes when a file is replaced or written.
@@ -88,7 +88,7 @@ type TlsFileStamp = (u64, u64, i64, i64);
 
 /// Returns the text of a PEM file with every `-----BEGIN` at the start of a line. The parser would silently skip a block that
 /// is indented, or that follows a file without a final line end.
-pub(super) fn pem_text(path: &Path) -> Result<String, String> {
+pub fn pem_text(path: &Path) -> Result<String, String> {
     let text = text_file::read_lossy(path, PEM_BYTES_MAX).map_err(|why| format!("{} {why}", path.display()))?;
     let text = text.replace("----------BEGIN ", "-----\n-----BEGIN ");
     Ok(text.lines().map(str::trim).filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect())
@@ -110,9 +110,9 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     })
 }
 
-fn roots(path: &Path) -> Result<RootCertStore, String> {
+fn roots(path: &Path, authorities: &[CertificateDer<'static>]) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
-    let (_, ignored) = roots.add_parsable_certificates(certificates(path)?);
+    let (_, ignored) = roots.add_parsable_certificates(authorities.iter().cloned());
     // A bundle of the operating system may contain certificates of unusual form. Our own must be valid.
     match roots.is_empty() {
         true => Err(format!("{}: none of its {ignored} certificates is valid", path.display())),
@@ -128,6 +128,11 @@ fn not_pem(path: &Path) -> String {
 /// The settings of new connections, with the certificate that they show.
 pub trait PresentedConfig {
     fn chain(&self) -> &[CertificateDer<'static>];
+
+    /// Returns the CA that has signed the certificate, if the other end is expected to have the same `ca`.
+    fn issuer(&self) -> Option<&CertificateDer<'static>> {
+        None
+    }
 
     /// Returns why others will refuse the certificate.
     fn refusal(&self) -> Option<String> {
@@ -197,7 +202,18 @@ impl<T: PresentedConfig + Send + Sync> Watched for Reloadable<T> {
     }
 
     fn reminder(&self) -> Option<String> {
-        validity::reminder(self.get().chain(), UnixTime::now())
+        let (current, now) = (self.get(), UnixTime::now());
+        validity::reminder(current.chain(), now).or_else(|| validity::reminder_of_authority(current.issuer()?, now))
+    }
+
+    fn unusable_change(&self) -> Option<String> {
+        lock(&self.state).fault.clone().filter(|(_, is_reported)| *is_reported).map(|(why, _)| why)
+    }
+
+    fn expiry(&self) -> Expiry {
+        let current = self.get();
+        let certificate = current.chain().iter().filter_map(validity::end).min();
+        Expiry { certificate, authority: current.issuer().and_then(validity::end) }
     }
 
     fn refresh(&self) -> FileChange {
@@ -291,7 +307,12 @@ mod tests {
             utf16,
         ] {
             fs::write(file.path(), &bytes).expect("written");
-            assert_eq!(roots(file.path()).map(|roots| roots.len()), Ok(2), "{}", bytes.escape_ascii());
+            assert_eq!(
+                certificates(file.path()).and_then(|all| roots(file.path(), &all)).map(|roots| roots.len()),
+                Ok(2),
+                "{}",
+                bytes.escape_ascii()
+            );
         }
         assert_eq!(pem_text(Path::new("/dev/zero")), Err(format!("/dev/zero is longer than {PEM_BYTES_MAX} bytes")));
     }

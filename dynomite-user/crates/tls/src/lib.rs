@@ -25,7 +25,7 @@ use rustls::{AlertDescription, CertificateError, ClientConnection, Error, OtherE
 
 pub use clients::ClientTls;
 pub use datastore::DatastoreTls;
-pub use files::{FileChange, Files};
+pub use files::{FileChange, Files, pem_text};
 pub use members::MemberNames;
 pub use operators::OperatorTls;
 pub use peers::{Migration, PeerTls, Policy, ToMember};
@@ -66,12 +66,25 @@ pub trait Watched: Send + Sync {
 
     /// Returns a reminder if our certificate ends soon.
     fn reminder(&self) -> Option<String>;
+
+    /// Returns why the present files are not in use.
+    fn unusable_change(&self) -> Option<String>;
+
+    fn expiry(&self) -> Expiry;
+}
+
+/// The ends of the validity of our certificate and of its CA, in seconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Expiry {
+    pub certificate: Option<u64>,
+    pub authority: Option<u64>,
 }
 
 /// Returns what an operator should know about our certificate.
 pub fn warnings(tls: &dyn Reload) -> Option<String> {
     let refused = tls.refusal().map(|error| format!("{} will refuse this node's certificate: {error}", tls.audience()));
-    refused.or_else(|| tls.files().reminder())
+    let unusable = || Some(format!("the files have changed and cannot be used: {}", tls.files().unusable_change()?));
+    refused.or_else(unusable).or_else(|| tls.files().reminder())
 }
 
 /// Returns why a connection failed, in words for the log of either end.

@@ -45,6 +45,9 @@ struct Ready {
     client: ClientConfig,
     roots: Arc<RootCertStore>,
     chain: Vec<CertificateDer<'static>>,
+    authorities: Vec<CertificateDer<'static>>,
+    /// The one of them that has signed `chain`.
+    issuer: Option<CertificateDer<'static>>,
     /// Checks the certificates of connecting nodes, but not their names.
     verifier: Arc<dyn ClientCertVerifier>,
 }
@@ -110,6 +113,15 @@ impl PeerTls {
         (self.policy.verify_name && !own.has(&certificate)).then(|| validity::names(&certificate))
     }
 
+    /// Returns the names of the CAs that this node trusts, and of the one that has signed its certificate.
+    pub fn authorities(&self) -> (Vec<String>, Option<String>) {
+        let ready = self.ready.get();
+        (
+            ready.authorities.iter().filter_map(validity::key_name).collect(),
+            ready.issuer.as_ref().and_then(validity::key_name),
+        )
+    }
+
     /// Returns the settings of connections that other nodes open.
     pub fn server(&self) -> Arc<ServerConfig> {
         self.ready.get().server.clone()
@@ -129,6 +141,10 @@ impl Reload for PeerTls {
 impl PresentedConfig for Ready {
     fn chain(&self) -> &[CertificateDer<'static>] {
         &self.chain
+    }
+
+    fn issuer(&self) -> Option<&CertificateDer<'static>> {
+        self.issuer.as_ref()
     }
 
     fn refusal(&self) -> Option<String> {
@@ -193,7 +209,16 @@ fn ready(loaded: LoadedFiles, members: Option<Arc<CertifiedMembers>>) -> Result<
         .with_client_auth_cert(identity.chain.clone(), identity.key())
         .map_err(text)?;
     client.resumption = Resumption::disabled();
-    Ok(Ready { server: Arc::new(server), client, roots, chain: identity.chain, verifier })
+    let (authorities, chain) = (loaded.authorities, identity.chain);
+    let issuer = authorities.iter().find(|authority| has_signed(authority, &chain)).cloned();
+    Ok(Ready { server: Arc::new(server), client, roots, chain, authorities, issuer, verifier })
+}
+
+fn has_signed(authority: &CertificateDer<'static>, chain: &[CertificateDer<'static>]) -> bool {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates([authority.clone()]);
+    let verifier = for_member(&Arc::new(roots), None);
+    chain.split_first().is_some_and(|(first, rest)| verifier.is_signed(first, rest, UnixTime::now()).is_ok())
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, Error, RootCertStore};
+use sha1::{Digest as _, Sha1};
 use webpki::EndEntityCert;
 
 use super::provider;
@@ -31,6 +32,27 @@ pub(crate) fn reminder(chain: &[CertificateDer<'_>], now: UnixTime) -> Option<St
         _ => None,
     })?;
     Some(format!("the certificate expires on {}", date(end)))
+}
+
+/// The same for a CA. Nodes go on accepting one that has expired, but other programs do not.
+pub(crate) fn reminder_of_authority(authority: &CertificateDer<'_>, now: UnixTime) -> Option<String> {
+    let end = end(authority).filter(|end| *end < now.as_secs() + REMINDER.as_secs())?;
+    let verb = if end < now.as_secs() { "has expired" } else { "expires" };
+    Some(format!("the CA {verb} on {}", date(UnixTime::since_unix_epoch(Duration::from_secs(end)))))
+}
+
+/// Returns the end of a certificate's validity, in seconds since 1970.
+pub(crate) fn end(certificate: &CertificateDer<'_>) -> Option<u64> {
+    match check_time(certificate, UnixTime::since_unix_epoch(Duration::from_secs(1 << 40)))? {
+        Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => Some(not_after.as_secs()),
+        _ => None,
+    }
+}
+
+/// Returns a short name for the key of a CA. It tells CAs apart, and proves nothing.
+pub(crate) fn key_name(authority: &CertificateDer<'_>) -> Option<String> {
+    let anchor = webpki::anchor_from_trusted_cert(authority).ok()?;
+    Some(dynomite_base::hex(&Sha1::digest(&*anchor.subject_public_key_info)[..8]))
 }
 
 /// Without any issuer the check always fails, but it begins with the time.

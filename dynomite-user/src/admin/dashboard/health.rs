@@ -39,18 +39,27 @@ enum NextSurvey {
     NotBefore(Instant),
 }
 
-/// Surveys the cluster through this node's own stats port, whenever a viewer wants that.
+/// Surveys the cluster whenever a viewer wants that.
 pub async fn follow(admin: Arc<Admin>, stats_port: SocketAddr) {
+    loop {
+        admin.health.wanted.notified().await;
+        admin.health.store(survey(stats_port).await, Instant::now());
+    }
+}
+
+/// Surveys the cluster through this node's own stats port.
+pub async fn survey(stats_port: SocketAddr) -> Health {
     let host = match stats_port.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.to_string(),
         IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.to_string(),
         address => address.to_string(),
     };
-    loop {
-        admin.health.wanted.notified().await;
-        let health = health_of(status::survey(&host, stats_port.port(), false).await);
-        admin.health.store(health, Instant::now());
-    }
+    health_of(status::survey(&host, stats_port.port(), false).await)
+}
+
+/// Returns the least time between two surveys of so many members.
+pub fn pause(members: usize) -> Duration {
+    PAUSE.max(PAUSE_PER_MEMBER * members as u32)
 }
 
 impl HealthCache {
@@ -76,8 +85,8 @@ impl HealthCache {
     }
 
     fn store(&self, health: Health, now: Instant) {
-        let pause = PAUSE.max(PAUSE_PER_MEMBER * health.members.len() as u32);
-        *lock(&self.state) = CacheState { latest: Some(health), next: NextSurvey::NotBefore(now + pause) };
+        let next = NextSurvey::NotBefore(now + pause(health.members.len()));
+        *lock(&self.state) = CacheState { latest: Some(health), next };
     }
 }
 

@@ -52,6 +52,18 @@ impl Snapshot {
         .map(|(name, now, old)| Percentiles { name, values: self.percentiles_since(now, before, old) })
     }
 
+    /// Returns the part of the requests' time that each stage of the log has taken, the largest first. It is empty without requests.
+    pub fn stage_shares(&self, before: &Snapshot) -> Vec<(&str, f64)> {
+        let earlier = |at: usize| before.latency.stages.get(at).map_or(0.0, |old| old.seconds);
+        let added =
+            self.latency.stages.iter().enumerate().map(|(at, now)| (now.stage.as_str(), now.seconds - earlier(at)));
+        let mut shares: Vec<(&str, f64)> = added.filter(|(_, seconds)| *seconds > 0.0).collect();
+        let all: f64 = shares.iter().map(|(_, seconds)| seconds).sum();
+        shares.iter_mut().for_each(|(_, seconds)| *seconds /= all);
+        shares.sort_by(|one, other| other.1.total_cmp(&one.1));
+        shares
+    }
+
     /// Returns the 99th percentile of a peer's latency in seconds, or `None` if it sent no reply since `before`.
     pub fn peer_latency(&self, peer: &OverviewPeer, before: &Snapshot) -> Option<f64> {
         let old = before.peers.iter().find(|old| old.address == peer.address).and_then(|old| old.latency.as_deref());

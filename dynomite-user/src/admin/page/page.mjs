@@ -16,12 +16,12 @@
  *   datastore_up: boolean, uptime_seconds: number, log: Record<string, string | number> }} node
  * @property {{ cpu_seconds: number }} counters
  * @property {{ clients: number, memory_bytes: number }} gauges
- * @property {{ epoch: number, limits: number[] }} latency
+ * @property {{ epoch: number, limits: number[], stages: { stage: string, seconds: number }[] }} latency
  * @property {Peer[]} peers
  * @property {RingMember[]} ring
  * @property {{ key: string, requests_per_second: number, writes_per_second: number, share: number }[]} hot_keys
  * @property {{ age_seconds: number, duration_seconds: number, request_bytes: number, reply_bytes: number, command: string,
- *   key: string, client: string }[]} slow_log
+ *   key: string, client: string, stages: ?string }[]} slow_log
  * @property {?Health} health
  * @property {{ age_seconds: number, level: string, message: string }[]} events
  * @property {Record<"age_seconds" | "requests" | "kernel" | "errors" | "missed_writes", number[]>
@@ -254,6 +254,15 @@ function showLoad({ at, history, gauges, counters }) {
   ], micros);
 }
 
+// The part of the requests' time that each stage of the log has taken since the oldest document.
+/** @param {Overview} now @returns {string[][]} */
+function stageShares(now) {
+  const before = now === documents[0] ? [] : documents[0].latency.stages;
+  const added = now.latency.stages.map(({ seconds }, index) => Math.max(0, seconds - (before[index]?.seconds ?? 0)));
+  const all = added.reduce((sum, seconds) => sum + seconds, 0);
+  return all > 0 ? now.latency.stages.map(({ stage }, index) => [`Time in stage ${stage}`, percent(added[index] / all)]) : [];
+}
+
 /** @param {Overview} now */
 function showMembers(now) {
   rings(now.ring);
@@ -274,7 +283,7 @@ function showMembers(now) {
   get("log").parentElement?.toggleAttribute("hidden", !log.state);
   const lags = now.peers.filter(peer => `lag_entries_${peer.address}` in log).map(({ address }) =>
     [`Lag of ${address}`, `${count(`lag_entries_${address}`)} entries, ${log[`lag_seconds_${address}`]} s`]);
-  const details = log.enabled ? [["Leader", `${log.leader || "none"}`], ["Conflicts", count("conflicts")], ["Images", count("images")], ...lags] : [];
+  const details = log.enabled ? [["Leader", `${log.leader || "none"}`], ["Conflicts", count("conflicts")], ["Images", count("images")], ...stageShares(now), ...lags] : [];
   table(get("log"), ["Figure", "Value"], [["State", `${log.state ?? ""}`], ...details], "");
 }
 
@@ -283,9 +292,9 @@ function showRequests(now) {
   table(get("keys"), ["Key", "#Requests", "#Writes", "#Share"],
     now.hot_keys.map(key => [key.key, rate(key.requests_per_second), rate(key.writes_per_second), percent(key.share)]),
     "No key was asked for often in the last seconds.");
-  table(get("slow"), ["When", "#Took", "#Request", "#Reply", "Command", "Key", "Client"],
+  table(get("slow"), ["When", "#Took", "#Request", "#Reply", "Command", "Key", "Client", "Stages"],
     now.slow_log.map(entry => [age(entry.age_seconds) + " ago", time(entry.duration_seconds), bytes(entry.request_bytes),
-      bytes(entry.reply_bytes), entry.command, entry.key, entry.client]),
+      bytes(entry.reply_bytes), entry.command, entry.key, entry.client, entry.stages ?? NONE]),
     "None since the start.");
 }
 

@@ -48,7 +48,7 @@ pub fn moves(mut racks: Vec<Rack>) -> Vec<Move> {
 }
 
 /// Divides the ring at the tokens of both layouts.
-fn ranges(before: &Rack, after: &Rack) -> Vec<Range> {
+pub fn ranges(before: &Rack, after: &Rack) -> Vec<Range> {
     let [before, after] = [before, after].map(|rack| {
         let owners = rack.iter().enumerate().flat_map(|(node, tokens)| tokens.iter().map(move |token| (*token, node)));
         owners.collect::<BTreeMap<u32, usize>>()

@@ -14,6 +14,7 @@ pub struct Figures {
     pub uptime_secs: u64,
     pub clients: u64,
     pub requests: u64,
+    pub writes: u64,
     /// `None`: the node does not say.
     pub is_datastore_up: Option<bool>,
     pub filling: Option<Filling>,
@@ -27,8 +28,8 @@ pub struct Figures {
     pub is_excluded: bool,
     /// The nodes that its seeds or other members name, and that have not joined.
     pub unconfirmed: u64,
-    /// Why links of this node are refused.
-    pub mismatches: Vec<String>,
+    /// Why links of this node are refused, by the address of the other node.
+    pub mismatches: BTreeMap<String, String>,
     /// The keys and the deletions that this node has written alone, and that the cluster has not taken.
     pub unmerged: [Option<String>; 2],
     /// The entries that only this node has, and those that only the replicas have that have diverged from it.
@@ -64,13 +65,14 @@ impl Figures {
         });
         let of_node = |name| info.get("node").map_or(0, |node| number(node, name));
         let membership = info["membership"].as_object().into_iter().flatten();
-        let mismatches =
-            membership.filter(|(name, _)| name.starts_with("mismatch_")).filter_map(|(_, why)| why.as_str());
+        let mismatches = membership
+            .filter_map(|(name, why)| Some((name.strip_prefix("mismatch_")?.to_owned(), why.as_str()?.to_owned())));
         Some(Figures {
             version: info.get("version")?.as_str()?.to_owned(),
             uptime_secs: number(&info, "uptime"),
             clients: number(pool, "client_connections"),
             requests: number(pool, "client_read_requests") + number(pool, "client_write_requests"),
+            writes: number(pool, "client_write_requests"),
             is_datastore_up: info.pointer("/datastore/up").and_then(Value::as_u64).map(|up| up > 0),
             filling: (of_node("filling") > 0).then(|| Filling {
                 percent: of_node("fill_percent"),
@@ -86,7 +88,7 @@ impl Figures {
             unconfirmed: number(&info["membership"], "unconfirmed"),
             unmerged: ["unmerged_keys", "unmerged_deletions"]
                 .map(|name| info["membership"][name].as_str().map(str::to_owned)),
-            mismatches: mismatches.map(str::to_owned).collect(),
+            mismatches: mismatches.collect(),
             diverged_entries: ["diverged_own_entries", "diverged_other_entries"].map(|name| number(&info["log"], name)),
             foreign_keys_kept: of_node("foreign_keys_kept"),
             foreign_script_keys: (
@@ -142,6 +144,9 @@ impl LogStatus {
             lost_entries: log["lost_entries"].as_u64().unwrap_or(0),
             lost_in_conflicts: log["lost_in"] == "conflicts",
             reduced_percent: log["reduced_percent"].as_u64().unwrap_or(0),
+            backlog_percent: log["backlog_percent"].as_u64().unwrap_or(0),
+            overflowed: log["overflowed"] == 1,
+            rebuilding: log["rebuilding"] == 1,
             keys_stale: log["keys_stale"].as_u64().unwrap_or(0),
             shortfalls: log["shortfalls"].as_u64().unwrap_or(0),
             enabled: log["enabled"] == 1,
@@ -175,6 +180,7 @@ mod tests {
             uptime_secs: 9,
             clients: 2,
             requests: 7,
+            writes: 4,
             is_datastore_up: Some(true),
             filling: None,
             by_kernel: Some(5),
@@ -182,7 +188,7 @@ mod tests {
             healing: Healing { hints: 1, ..Healing::default() },
             is_excluded: true,
             unconfirmed: 0,
-            mismatches: vec!["why".to_owned()],
+            mismatches: [("b:1".to_owned(), "why".to_owned())].into(),
             ..Figures::default()
         };
         assert_eq!(Figures::of(info), Some(wanted));

@@ -37,6 +37,10 @@ pub struct NodeReport {
     pub ring: Vec<api::RingMember>,
     pub datastore: Option<api::Datastore>,
     pub jobs: Vec<api::Job>,
+    pub levels: Option<api::Consistency>,
+    pub pending: api::Pending,
+    /// Those of `Server::unconfirmed` whose stats ports answer.
+    pub newcomers: BTreeMap<String, api::Server>,
 }
 
 /// `described`: `/cluster_describe`. `entries`: the same nodes as in dyn_seeds, with all their tokens, if the node has that.
@@ -105,8 +109,33 @@ impl MemberRow {
         match (self.report.as_ref().map(|report| &report.server.not_ready), self.letters().as_str()) {
             (Some(reasons), _) if !reasons.is_empty() => Some(format!("is not ready ({})", reasons.join("; "))),
             (_, "UN") => self.lag.filter(|lag| *lag > 0).map(|lag| format!("has lacked writes for {}", duration(lag))),
+            (None, letters) if letters.starts_with('U') => {
+                Some("is up, but its stats port does not answer, so it may lack writes".to_owned())
+            }
             _ => Some("is not up and NORMAL".to_owned()),
         }
+    }
+
+    pub fn shares_rack(&self, other: &MemberRow) -> bool {
+        (&self.datacenter, &self.rack) == (&other.datacenter, &other.rack)
+    }
+
+    /// `name`: a host, or host:port.
+    pub fn is_called(&self, name: &str) -> bool {
+        self.host == name || self.address() == name
+    }
+
+    /// Returns true if it answers at its stats port, or to any of these members.
+    pub fn answers_anybody(&self, members: &[MemberRow]) -> bool {
+        let (address, mut rings) =
+            (self.address(), members.iter().flat_map(|member| &member.report).flat_map(|report| &report.ring));
+        self.report.is_some()
+            || self.seen.as_deref().is_some_and(|seen| seen != "DOWN")
+            || rings.any(|node| node.member.up && node.member.address == address)
+    }
+
+    pub fn is_rebuilding(&self) -> bool {
+        self.report.as_ref().and_then(|report| report.figures.log.as_ref()).is_some_and(|log| log.rebuilding)
     }
 
     /// Two letters, as other programs have them: whether it is up, and its state.
@@ -119,6 +148,7 @@ impl MemberRow {
         };
         let state = match self.report.as_ref().map(|report| report.state.as_str()).or(self.seen.as_deref()) {
             _ if self.report.as_ref().is_some_and(|report| report.figures.is_excluded) => '!',
+            Some("NORMAL") if self.is_rebuilding() => 'B',
             Some("NORMAL") => 'N',
             Some("JOINING") => 'J',
             Some("STANDBY") => 'S',

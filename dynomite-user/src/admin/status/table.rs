@@ -7,8 +7,9 @@ use super::figures::Filling;
 use super::members::{MemberRow, NodeReport};
 use super::units::{bytes, duration};
 use crate::admin::api::{self, Comparison, Healing, LogStatus};
+use crate::admin::check::advice;
 
-const LEGEND: &str = "U up, D down; N normal, J joining, S standby, W writes only, R resuming, L leaving, X left, ! refused by the cluster; ? and -: its stats port does not answer\n";
+const LEGEND: &str = "U up, D down; N normal, J joining, B being rebuilt, S standby, W writes only, R resuming, L leaving, X left, ! refused by the cluster; ? and -: its stats port does not answer\n";
 const TITLES: [&str; 14] = [
     "--",
     "ADDRESS",
@@ -47,7 +48,7 @@ pub fn text(members: &[MemberRow]) -> String {
         out.push_str(&line(&row.each_ref().map(String::as_str)));
     }
     let reports = members.iter().filter_map(|member| member.report.as_ref());
-    let mismatches: BTreeSet<&String> = reports.flat_map(|report| &report.figures.mismatches).collect();
+    let mismatches: BTreeSet<&String> = reports.flat_map(|report| report.figures.mismatches.values()).collect();
     for (number, mismatch) in mismatches.into_iter().enumerate() {
         let _ = writeln!(out, "{}{mismatch}", if number == 0 { "\nRefused links\n" } else { "" });
     }
@@ -71,7 +72,7 @@ pub fn text(members: &[MemberRow]) -> String {
             if number == 0 { "\nLog\n" } else { "" },
             member.host,
             member.port,
-            log.text()
+            log.text(members)
         );
     }
     let filling = members.iter().filter_map(|member| Some((member, member.report.as_ref()?.figures.filling.as_ref()?)));
@@ -105,7 +106,7 @@ fn row(member: &MemberRow) -> [String; TITLES.len()] {
             Some(false) => "AWAY".to_owned(),
             None => "-".to_owned(),
         }),
-        member.lag.map_or_else(|| "-".to_owned(), duration),
+        member.lag.filter(|_| !member.is_rebuilding()).map_or_else(|| "-".to_owned(), duration),
         of_report(&|report| report.figures.version.clone()),
         of_report(&|report| duration(report.figures.uptime_secs)),
         of_report(&|report| report.figures.clients.to_string()),
@@ -138,17 +139,14 @@ impl Healing {
 }
 
 impl LogStatus {
-    fn text(&self) -> String {
+    fn text(&self, members: &[MemberRow]) -> String {
         let LogStatus { enabled, state, leader, awaited, bytes, conflicts, images, version, version_max, .. } = self;
         if !enabled {
             return state.clone();
         }
         let leader = match (leader.as_str(), awaited.as_str()) {
             ("", "") => "NO LEADER".to_owned(),
-            ("", _) => format!(
-                "NO LEADER without {awaited}: start or repair them, or run `dynomite admin remove {}` if they are gone for good",
-                awaited.replace(' ', "")
-            ),
+            ("", _) => format!("NO LEADER without {awaited}: {}", advice::for_absent(awaited, members)),
             _ => format!("leader {leader}"),
         };
         let newer = if version_max > version {
@@ -179,9 +177,9 @@ pub fn json(members: &[MemberRow]) -> String {
             filling_percent: report.and_then(|report| Some(report.figures.filling.as_ref()?.percent)),
             requests_per_second: report.map(|report| report.requests_per_second),
             kernel_percent: report.and_then(|report| report.kernel_percent),
-            lag_seconds: member.lag,
+            lag_seconds: member.lag.filter(|_| !member.is_rebuilding()),
             excluded: report.map(|report| report.figures.is_excluded),
-            mismatches: report.map(|report| report.figures.mismatches.clone()),
+            mismatches: report.map(|report| report.figures.mismatches.values().cloned().collect()),
             datastore_denies: report.map(|report| report.server.datastore_denies.clone()),
             healing: report.map(|report| report.figures.healing.clone()),
             log: report.and_then(|report| report.figures.log.clone()),

@@ -24,7 +24,7 @@ fn other_spellings_mean_the_same() {
             "enable_gossip: on\nacl_scripts: on\npreconnect: off",
         ),
         ("log_format: JSON\nkernel: {mode: false}", "log_format: json\nkernel: {mode: off}"),
-        ("timeout: null\nhints_directory: ~\ndyn_seeds: null\npeer_tls: {ca: null}", ""),
+        ("timeout: null\nstate_directory: ~\ndyn_seeds: null\npeer_tls: {ca: null}", ""),
         ("stats_names: a.example, b.example", "stats_names: [a.example, b.example]"),
         ("dyn_seeds: a:1:r:d:1,b:1:r:d:2 c:1:r:d:3", "dyn_seeds: [a:1:r:d:1, b:1:r:d:2, c:1:r:d:3]"),
         ("timeout: &t 70\ngos_interval: *t\n<<: {timeout: 1, rack: r}", "timeout: 70\ngos_interval: 70\nrack: r"),

@@ -29,6 +29,7 @@ use dynomite_ring::{Node, NodeState, PeerId};
 use dynomite_state::{Handshake, LinkPurpose};
 use tokio::task::JoinSet;
 
+pub use self::exchange::ask_for_table;
 use self::exchange::{GossipRequest, talk};
 use super::{Cluster, epoch_seconds};
 use crate::daemon::conversation;

@@ -62,7 +62,7 @@ impl Cluster {
             control.replication.offer_hints();
         }
         if let Some(file) = &self.members_file {
-            file.save(topology);
+            file.save(topology, &lock(&self.former));
         }
         gossip.knowledge = RingKnowledge::Known;
         self.note_ring(topology);

@@ -67,11 +67,9 @@ impl Sections for HealerThread {
                 label(&mut section, place);
             }
         };
-        show(
-            "pending",
-            "keys of which this replica has missed writes, or log entries that it has lacked for a second",
-            &|backlog| backlog.keys as u64,
-        );
+        show("pending", "keys or log entries that this replica has missed for a second", &|backlog| {
+            backlog.keys as u64
+        });
         show("bytes", "memory of the hints for this replica", &|backlog| backlog.bytes as u64);
         show("oldest_seconds", "how long the replica has been behind", &|backlog| {
             now.saturating_sub(backlog.since) / 1000

@@ -49,6 +49,9 @@ impl WriterMetrics {
                     .for_each(|stat| stats.add(stat, writes.into()));
                 stats.record_times(Histogram::server_latency, took.as_micros() as u64, reads + writes);
             }
+            Observation::Stages { requests, times } => {
+                times.iter().for_each(|(stage, micros)| stats.record_times(stage.histogram(), micros, requests));
+            }
             Observation::Missed { by, writes, why } => {
                 stats.add(Stat::writes_missed, writes.into());
                 if let Some((_, counts)) = self.peers.get(&by) {

@@ -126,6 +126,10 @@ impl Surroundings for ConnectedNode {
         with_tls(stream, self.io.datastore_tls.as_deref())
     }
 
+    fn greeting(&self) -> Vec<Vec<u8>> {
+        crate::daemon::workers::greeting(&self.cluster.config)
+    }
+
     fn answer(&self, answers: Vec<(Caller, Outcome)>) {
         answer(&self.cluster, answers);
     }

@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::tokens;
-use crate::config;
+use crate::config::{self, options::main_name};
 
 pub const FORMAT: u32 = 1;
 
@@ -22,6 +22,9 @@ pub struct Plan {
     pub password: bool,
     #[serde(default, skip_serializing_if = "Workload::is_store")]
     pub workload: Workload,
+    /// A rotation has issued the certificates by the new CA, and its last step is still to come.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trusts_old_ca: bool,
     /// Further lines of each configuration, which replace the default ones.
     pub options: BTreeMap<String, String>,
     /// In the order in which they were added.
@@ -65,6 +68,15 @@ impl Workload {
     }
 }
 
+/// When a new node takes its range.
+#[derive(Clone, Copy)]
+pub enum Start<'a> {
+    AtOnce,
+    After(&'a PlannedNode),
+    /// When the member at this host is down.
+    Replacing(&'a str),
+}
+
 /// The settings of the datastore for a cache.
 pub const EVICTION: &str = "\
 # Settings of Redis or Valkey for a cache. Add these lines to the datastore's configuration.
@@ -79,12 +91,39 @@ appendonly no
 /// The options that depend on the node's place, or on files of `init`.
 const OWN_OPTIONS: [&str; 8] =
     ["cluster_name", "datacenter", "rack", "tokens", "dyn_listen", "dyn_seeds", "dyn_seed_provider", "dyn_seed_file"];
+/// The options that decide where a key is.
+const FIXED_OPTIONS: [&str; 5] = ["hash", "hash_tag", "hash_prefixes", "data_store", "database"];
 const PEER_PORT: u16 = 8101;
 pub const STATS_PORT: u16 = 22222;
 
 pub fn is_name(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphanumeric())
         && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
+}
+
+/// Returns the usual spelling of an address or a host name.
+fn host_of(text: &str) -> anyhow::Result<String> {
+    let is_label = |label: &str| (1..=63).contains(&label.len()) && !label.starts_with('-') && !label.ends_with('-');
+    // No top-level domain is a number, so this is a mistyped address, or a range of them.
+    let is_numeric = text
+        .trim_end_matches('.')
+        .rsplit('.')
+        .next()
+        .is_some_and(|last| last.chars().all(|one| one.is_ascii_digit() || one == '-'));
+    match text.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(address) if !address.is_unspecified() => Ok(address.to_string()),
+        Err(_) if is_name(text) && is_numeric => {
+            bail!("{text:?} is not an IP address; list each host, with commas between them")
+        }
+        Err(_) if is_name(text) && text.strip_suffix('.').unwrap_or(text).split('.').all(is_label) => {
+            Ok(text.to_ascii_lowercase())
+        }
+        _ => bail!("{text:?} is not the name or the address of a host, without a port"),
+    }
+}
+
+fn with_brackets(host: &str) -> String {
+    if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
 fn quoted(text: &str) -> String {
@@ -102,7 +141,7 @@ impl PlannedNode {
     }
 
     fn host_before_port(&self) -> String {
-        if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() }
+        with_brackets(&self.host)
     }
 
     fn token_list(&self) -> String {
@@ -111,13 +150,76 @@ impl PlannedNode {
 }
 
 impl Plan {
-    /// Takes `OPTION=VALUE`.
-    pub fn set(&mut self, setting: &str) -> anyhow::Result<()> {
+    /// Takes `OPTION=VALUE`, and returns the option.
+    pub fn set(&mut self, setting: &str) -> anyhow::Result<String> {
         let parts = setting.split_once('=').filter(|(name, value)| is_name(name) && !value.contains(['\n', '\r']));
         let (name, value) = parts.with_context(|| format!("--set {setting:?} is not OPTION=VALUE"))?;
         ensure!(!OWN_OPTIONS.contains(&name), "--set {name}: init chooses this option itself");
-        self.options.insert(name.to_owned(), value.to_owned());
+        let name = main_name(name).to_owned();
+        self.options.retain(|known, _| main_name(known) != name);
+        self.options.insert(name.clone(), value.to_owned());
+        Ok(name)
+    }
+
+    /// Returns the option.
+    pub fn unset(&mut self, name: &str) -> anyhow::Result<String> {
+        let (name, count) = (main_name(name), self.options.len());
+        self.options.retain(|known, _| main_name(known) != name);
+        ensure!(
+            self.options.len() < count,
+            "--unset {}: no --set has given all nodes this option",
+            name.escape_debug()
+        );
+        Ok(name.to_owned())
+    }
+
+    /// Fails if the other plan has options that this cluster cannot get.
+    pub fn allow_options_of(&self, other: &Plan) -> anyhow::Result<()> {
+        match FIXED_OPTIONS.iter().find(|name| self.options.get(**name) != other.options.get(**name)) {
+            Some(name) => bail!(
+                "{name} cannot change, because the cluster would no longer find its keys: create a new cluster, and restore a backup \
+                 into it if this one has data"
+            ),
+            None => Ok(()),
+        }
+    }
+
+    /// Takes a host, `DATACENTER/RACK` or a datacenter.
+    pub fn remove(&mut self, name: &str) -> anyhow::Result<()> {
+        let (count, host) = (self.nodes.len(), host_of(name).ok());
+        self.nodes.retain(|node| {
+            Some(&node.host) != host.as_ref()
+                && node.datacenter != name
+                && name.split_once('/') != Some((&node.datacenter, &node.rack))
+        });
+        ensure!(self.nodes.len() < count, "the cluster has no such host, rack or datacenter");
         Ok(())
+    }
+
+    /// Takes `OLD=NEW`. Returns the old host, and the new node.
+    pub fn replace(&mut self, hosts: &str) -> anyhow::Result<(String, PlannedNode)> {
+        let (old, new) = hosts.split_once('=').context("this is not OLD=NEW")?;
+        let (old, new) = (host_of(old)?, host_of(new)?);
+        ensure!(
+            old != new,
+            "a host that keeps its address needs no new files: copy its directory to it again, and start it"
+        );
+        ensure!(self.nodes.iter().all(|node| node.host != new), "{new} is a host of the cluster already");
+        let node = self
+            .nodes
+            .iter_mut()
+            .find(|node| node.host == old)
+            .with_context(|| format!("the cluster has no host {old}"))?;
+        node.host = new;
+        let node = node.clone();
+        ensure!(self.racks().len() > 1, "the cluster has one rack, so no other node has the keys of {old}");
+        Ok((old, node))
+    }
+
+    pub fn has_quorum_level(&self) -> bool {
+        let options = self.nodes.first().map(|node| self.options_of(node, Path::new("/"))).unwrap_or_default();
+        let is_level = |name: &str| ["read_consistency", "write_consistency"].contains(&name);
+        options.iter().any(|(name, level)| is_level(name) && level.to_ascii_lowercase().contains("quorum"))
     }
 
     fn racks(&self) -> BTreeMap<(&str, &str), tokens::Rack> {
@@ -141,11 +243,7 @@ impl Plan {
                 wanted.len() - 1
             });
             for host in hosts.split(',').map(str::trim) {
-                let host = match host.trim_matches(['[', ']']).parse::<IpAddr>() {
-                    Ok(address) if !address.is_unspecified() => address.to_string(),
-                    Err(_) if is_name(host) => host.to_ascii_lowercase(),
-                    _ => bail!("{host:?} is not the name or the address of a host, without a port"),
-                };
+                let host = host_of(host)?;
                 ensure!(wanted.iter().all(|(_, hosts)| !hosts.contains(&host)), "{host} is given twice");
                 match self.nodes.iter().find(|node| node.host == host) {
                     Some(node) if (node.datacenter.as_str(), node.rack.as_str()) == place => {}
@@ -177,8 +275,10 @@ impl Plan {
     /// Gives a new cluster the options that must not change an existing one. Later nodes get the options of the first ones.
     pub fn choose_defaults(&mut self) {
         // The option may have any of the spellings of a flag.
-        let first =
-            self.nodes.first().and_then(|node| config::check(&self.configuration(node, None, Path::new("/"))).ok());
+        let first = self
+            .nodes
+            .first()
+            .and_then(|node| config::check(&self.configuration(node, Start::AtOnce, Path::new("/"))).ok());
         let repairs_reads = first.is_some_and(|first| first.config.read_repairs_enabled);
         if self.racks().len() > 1 && !self.has_memcached() && !repairs_reads {
             self.options.entry("replication".to_owned()).or_insert_with(|| "log".to_owned());
@@ -206,9 +306,20 @@ impl Plan {
         })
     }
 
-    /// Returns a node's configuration. `directory` is the absolute path at which `init` writes its files, and the node
-    /// joins `after` another one.
-    pub fn configuration(&self, node: &PlannedNode, after: Option<&PlannedNode>, directory: &Path) -> String {
+    /// Returns a node's configuration. `directory` is the absolute path at which `init` writes its files.
+    pub fn configuration(&self, node: &PlannedNode, start: Start<'_>, directory: &Path) -> String {
+        let mut lines = self.options_of(node, directory);
+        let turn = match start {
+            Start::AtOnce => None,
+            Start::After(before) => Some(("join_after", before.host_before_port())),
+            Start::Replacing(old) => Some(("replaces", with_brackets(old))),
+        };
+        lines.extend(turn.filter(|(name, _)| !self.options.contains_key(*name)));
+        yaml(lines)
+    }
+
+    /// Returns the options of a node with their values.
+    pub fn options_of(&self, node: &PlannedNode, directory: &Path) -> Vec<(&str, String)> {
         let host = node.host_before_port();
         let (files, state, datastore) = match node.is_local() {
             true => (directory.to_owned(), directory.to_owned(), host.as_str()),
@@ -231,10 +342,9 @@ impl Plan {
             ("fill_empty_datastore", "true".to_owned()),
             ("dyn_seed_provider", "file_provider".to_owned()),
             ("dyn_seed_file", file("seeds")),
-            ("hints_directory", state.display().to_string()),
+            ("state_directory", state.display().to_string()),
             ("legacy_metrics", "false".to_owned()),
         ];
-        lines.extend(after.map(|node| ("join_after", node.host_before_port())));
         if self.password {
             lines.extend([("requirepass_file", file("password")), ("admin_token_file", file("admin_token"))]);
         }
@@ -244,13 +354,13 @@ impl Plan {
             lines.extend(names.map(|(option, name)| (option, file(name))));
         }
         for (name, value) in &self.options {
-            let value = value.replace("{host}", &host);
-            match lines.iter_mut().find(|(known, _)| known == name) {
+            let (name, value) = (main_name(name), value.replace("{host}", &host));
+            match lines.iter_mut().find(|(known, _)| *known == name) {
                 Some(line) => line.1 = value,
                 None => lines.push((name, value)),
             }
         }
-        yaml(lines)
+        lines
     }
 }
 
@@ -260,16 +370,21 @@ fn is_list(name: &str, value: &str) -> bool {
     value.starts_with('[') && rows.any(|row| row.name == name && matches!(row.kind, config::options::OptionKind::Words))
 }
 
+/// Returns the value of an option in YAML.
+pub fn scalar(name: &str, value: &str) -> String {
+    let is_plain = value.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '/')
+        && value.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_./:,".contains(letter))
+        && !value.ends_with(':')
+        && !value.eq_ignore_ascii_case("null");
+    if is_plain || is_list(name, value) { value.to_owned() } else { quoted(value) }
+}
+
 /// Writes the options of one pool. A name with a dot is an option within a map.
 fn yaml(mut lines: Vec<(&str, String)>) -> String {
     lines.sort_by_key(|(name, _)| name.split_once('.').map(|(map, _)| map));
     let (mut text, mut open) = ("dyn_o_mite:\n".to_owned(), None);
     for (name, value) in lines {
-        let is_plain = value.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '/')
-            && value.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_./:,".contains(letter))
-            && !value.ends_with(':')
-            && !value.eq_ignore_ascii_case("null");
-        let value = if is_plain || is_list(name, &value) { value } else { quoted(&value) };
+        let value = scalar(name, &value);
         let _ = match name.split_once('.') {
             Some((map, name)) if open.replace(map) == Some(map) => writeln!(text, "    {name}: {value}"),
             Some((map, name)) => writeln!(text, "  {map}:\n    {name}: {value}"),
@@ -280,72 +395,4 @@ fn yaml(mut lines: Vec<(&str, String)>) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn planned(racks: &str) -> anyhow::Result<Plan> {
-        let mut plan = Plan { name: "c".into(), tls: true, password: true, ..Plan::default() };
-        plan.add(&racks.split(' ').map(str::to_owned).collect::<Vec<_>>()).map(|()| plan)
-    }
-
-    #[test]
-    fn a_remote_node_has_the_paths_of_the_package_and_a_local_one_its_directory() {
-        let mut plan = planned("d/r1=Node1.example,fd00::7 d/r2=127.0.0.2,[::1]").unwrap();
-        for setting in ["kernel.mode=off", "listen={host}:6380", "kernel.flows_max=7", "hash_tag=[]"] {
-            plan.set(setting).unwrap();
-        }
-        let configs = plan.nodes.iter().map(|node| plan.configuration(node, None, Path::new("/a b: #c")));
-        let configs: Vec<_> = configs.map(|text| config::check(&text).expect(&text).config).collect();
-        let of = |config: &config::Config| {
-            format!("{} {} {}", config.listen, config.datastore.address, config.seed_file.as_ref().unwrap().display())
-        };
-        assert_eq!(of(&configs[0]), "node1.example:6380 127.0.0.1:6379 /etc/dynomite/seeds");
-        assert_eq!(of(&configs[2]), "127.0.0.2:6380 127.0.0.2:6379 /a b: #c/seeds");
-        assert_eq!((configs[1].kernel.flows_max, &configs[1].tokens), (7, &configs[3].tokens));
-        let seeds = dynomite_cluster::seeds::list::parse(Plan::seeds(&plan.nodes).as_bytes()).unwrap();
-        assert_eq!((seeds.seeds.len(), seeds.refused), (4, Vec::new()));
-    }
-
-    #[test]
-    fn an_option_with_several_texts_takes_a_list_or_one_text() {
-        for (value, prefixes) in [("['bull:', \"rq:\"]", &["bull:", "rq:"][..]), ("bull:", &["bull:"])] {
-            let mut plan = planned("d/r1=a").unwrap();
-            plan.set(&format!("hash_prefixes={value}")).unwrap();
-            let text = plan.configuration(&plan.nodes[0], None, Path::new("/a"));
-            assert_eq!(config::check(&text).expect(&text).config.partitioner.prefixes, prefixes);
-        }
-    }
-
-    #[test]
-    fn memcached_gets_its_own_port() {
-        let mut plan = Plan { password: false, ..planned("d/r1=a").unwrap() };
-        plan.set("data_store=1").unwrap();
-        let text = plan.configuration(&plan.nodes[0], None, Path::new("/a"));
-        assert_eq!(config::check(&text).expect(&text).config.datastore.address.to_string(), "127.0.0.1:11211");
-    }
-
-    #[test]
-    fn new_nodes_start_one_at_a_time_and_a_new_rack_together() {
-        let mut plan = planned("d/r1=a d/r2=b").unwrap();
-        assert!(plan.turns(0).eq(std::iter::once(0..2)));
-        plan.add(&["d/r1=c,e", "d/r3=f,g,h", "d/r2=i,j"].map(str::to_owned)).unwrap();
-        assert!(plan.turns(2).eq([2..3, 3..4, 4..7, 7..8, 8..9]));
-    }
-
-    #[test]
-    fn wrong_hosts_are_refused() {
-        for (racks, error) in [
-            ("r1=a", "is not DATACENTER/RACK"),
-            ("d/r:1=a", "is not DATACENTER/RACK"),
-            ("d/r=a:8101", "without a port"),
-            ("d/r=a,", "without a port"),
-            ("d/r=../a", "without a port"),
-            ("d/r=0.0.0.0", "without a port"),
-            ("d/r1=a d/r2=A", "a is given twice"),
-        ] {
-            assert!(planned(racks).unwrap_err().to_string().contains(error), "{racks}");
-        }
-        let mut plan = planned("d/r1=a").unwrap();
-        assert_eq!(plan.add(&["d/r2=a".into()]).unwrap_err().to_string(), "a is in d/r1 already");
-    }
-}
+mod tests;

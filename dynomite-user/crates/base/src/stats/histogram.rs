@@ -173,6 +173,11 @@ histograms! {
     server_queue_wait, Microseconds, alone("datastore_wait_seconds"), "wait before sending to the datastore";
     cross_zone_queue_wait, Microseconds, of("peers_wait_seconds", "datacenter", "own"), "wait before sending to a peer";
     cross_region_queue_wait, Microseconds, of("peers_wait_seconds", "datacenter", "other"), "wait before sending to a peer of another datacenter";
+    stage_writer, Microseconds, of("log_stage_seconds", "stage", "writer"), "the time of requests in each stage of the log at this node; blocking commands are not measured";
+    stage_datastore, Microseconds, of("log_stage_seconds", "stage", "datastore"), "the time of the log's requests in the datastore";
+    stage_leader, Microseconds, of("log_stage_seconds", "stage", "leader"), "the time of the log's requests at other nodes";
+    stage_quorum, Microseconds, of("log_stage_seconds", "stage", "quorum"), "the wait of the log's requests for other replicas";
+    stage_disk, Microseconds, of("log_stage_seconds", "stage", "disk"), "the wait of the log's requests for the disk";
     client_out_queue, Requests, None, "requests of one client that await their replies";
     server_in_queue, Requests, None, "requests waiting to be sent to the datastore";
     server_out_queue, Requests, None, "requests that await the datastore's reply";

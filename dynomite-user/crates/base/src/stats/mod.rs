@@ -11,6 +11,7 @@ pub mod peers;
 pub mod render;
 pub mod slow_log;
 pub mod spans;
+pub mod stages;
 pub(crate) mod table;
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -22,6 +23,7 @@ use hot_keys::{HotKey, HotKeys};
 pub use peers::{MissedWrite, PeerStat, PeerStats};
 use slow_log::{SlowLog, Thresholds};
 use spans::{Span, SpanContext, Spans, Traced};
+pub use stages::{Stage, StageTimes};
 pub use table::{Stat, StatKind, StatScope};
 
 /// More than a protocol has commands.
@@ -42,6 +44,8 @@ pub struct Stats {
     hot_keys: Mutex<HotKeys>,
     slow_log: Mutex<SlowLog>,
     spans: Spans,
+    /// Those of the call whose replies the worker delivers now.
+    stages: [AtomicU32; Stage::ALL.len()],
 }
 
 /// Writers never wait for a reader.
@@ -64,6 +68,7 @@ impl Stats {
             hot_keys: Mutex::default(),
             slow_log: Mutex::default(),
             spans: Spans::default(),
+            stages: Default::default(),
         }
     }
 
@@ -161,7 +166,17 @@ impl Stats {
     }
 
     pub fn end_trace(&self, number: u32, command: &'static str, ended_at: u64, micros: u64, error: Option<&str>) {
-        self.spans.end(number, command, ended_at, micros, error);
+        self.spans.end(number, command, (ended_at, micros), self.stages(), error);
+    }
+
+    /// The slow log and the traces show these times for the next replies.
+    #[inline]
+    pub fn set_stages(&self, times: StageTimes) {
+        self.stages.iter().zip(times.0).for_each(|(cell, micros)| cell.store(micros, Ordering::Relaxed));
+    }
+
+    pub fn stages(&self) -> StageTimes {
+        StageTimes(self.stages.each_ref().map(|cell| cell.load(Ordering::Relaxed)))
     }
 
     pub fn log_slow(&self, entry: &slow_log::SlowLogEntry, waits_for_others: bool) {

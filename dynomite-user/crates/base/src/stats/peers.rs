@@ -55,8 +55,8 @@ impl PeerStat {
 stats! {
     requests, Counter, "requests meant for this peer, sent or not";
     replies, Counter, "replies of this peer, including errors of its datastore";
-    errors, Counter, "requests without a reply: no link, queue full, link lost, or the peer could not answer";
-    timeouts, Counter, "requests without a reply at their deadline; the reply may still come";
+    errors, Counter, "requests to this peer that got no reply";
+    timeouts, Counter, "requests without a reply at their deadline";
     missed_writes, Counter, "writes that this peer did not apply or confirm, unlike others";
     skipped_messages, Counter, "messages (PUBLISH) that were not sent to it, because it runs C Dynomite";
     late_writes, Counter, "writes that this peer confirmed after their client had been answered";

@@ -5,6 +5,8 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::StageTimes;
+
 /// Longer keys are cut.
 pub const KEY_BYTES_MAX: usize = 47;
 const ENTRIES_MAX: usize = 128;
@@ -77,6 +79,7 @@ pub struct SlowLogEntry {
     pub client: String,
     pub request_bytes: u64,
     pub reply_bytes: u64,
+    pub stages: StageTimes,
 }
 
 #[derive(Debug, Default)]
@@ -117,6 +120,7 @@ mod tests {
     fn each_kind_has_its_threshold_and_its_room() {
         let (thresholds, mut log) = (Thresholds::default(), SlowLog::default());
         let entry = |micros, request_bytes, reply_bytes| SlowLogEntry {
+            stages: StageTimes::default(),
             at: 0,
             micros,
             command: "get",

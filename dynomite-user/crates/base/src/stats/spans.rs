@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::{if_free, lock};
+use super::{StageTimes, if_free, lock};
 
 const SPANS_MAX: usize = 1024;
 
@@ -32,6 +32,7 @@ pub struct Span {
     pub command: &'static str,
     pub ended_at: u64,
     pub micros: u64,
+    pub stages: StageTimes,
     /// The kind of error that was answered, such as `WRONGTYPE`.
     pub error: Option<Box<str>>,
 }
@@ -79,12 +80,19 @@ impl Spans {
         Some(Traced { number, context })
     }
 
-    pub fn end(&self, number: u32, command: &'static str, ended_at: u64, micros: u64, error: Option<&str>) {
+    pub fn end(
+        &self,
+        number: u32,
+        command: &'static str,
+        (ended_at, micros): (u64, u64),
+        stages: StageTimes,
+        error: Option<&str>,
+    ) {
         let Some(mut open) = if_free(&self.open) else { return };
         let Some(at) = open.requests.iter().position(|(one, ..)| *one == number) else { return };
         let Some((_, context, parent)) = open.requests.remove(at) else { return };
         if let Some(mut finished) = if_free(&self.finished).filter(|finished| finished.len() < SPANS_MAX) {
-            finished.push(Span { context, parent, command, ended_at, micros, error: error.map(Into::into) });
+            finished.push(Span { context, parent, command, ended_at, micros, stages, error: error.map(Into::into) });
         }
     }
 
@@ -141,8 +149,8 @@ mod tests {
         let client = here.begin(None, 1).expect("a span");
         let reported = SpanContext::of_text(&client.context.to_text()).expect("a context");
         let peer = there.begin(Some(reported), 2).expect("a span");
-        there.end(peer.number, "get", 10, 5, None);
-        here.end(client.number, "get", 20, 15, Some("ERR"));
+        there.end(peer.number, "get", (10, 5), StageTimes::default(), None);
+        here.end(client.number, "get", (20, 15), StageTimes::default(), Some("ERR"));
         let (of_client, of_peer) = (here.take(), there.take());
         let ([first], [second]) = (&of_client[..], &of_peer[..]) else { panic!("one span each") };
         assert_eq!((first.context.trace, first.parent), (second.context.trace, None));
@@ -157,7 +165,7 @@ mod tests {
         let spans = Spans::default();
         (0..5000).for_each(|_| _ = spans.begin(None, 0));
         assert_eq!(lock(&spans.open).requests.len(), SPANS_MAX);
-        (1..=5000).for_each(|number| spans.end(number, "get", 0, 0, None));
+        (1..=5000).for_each(|number| spans.end(number, "get", (0, 0), StageTimes::default(), None));
         assert_eq!(spans.take().len(), SPANS_MAX);
     }
 

@@ -162,7 +162,7 @@ stats! {
         datastore_connects_failed, Counter, "failed attempts to connect to the datastore";
         datastore_refuses, Gauge, "workers whose connections the datastore does not serve: it wants a password, or loads its data";
         datastore_silent, Gauge, "workers whose requests the datastore has not answered for two seconds";
-        datastore_own_connections, Gauge, "datastore connections of a single client (transactions, subscriptions, blocking commands)";
+        datastore_own_connections, Gauge, "datastore connections for one client's WATCH, subscription or block";
         datastore_timeouts, Counter, "requests the datastore did not answer within timeout";
         datastore_shed, Counter, "requests refused: the queue of the connection to the datastore is full";
         datastore_unreachable, Counter, "requests refused: there is no connection to the datastore";
@@ -210,14 +210,14 @@ stats! {
         foreign_keys_kept, Gauge, "keys of other nodes of the rack that the last cleanup has kept, because their owners lack them";
         healing, Gauge, "1 while keys of which this node has missed writes are copied from other replicas";
         keys_healed, Counter, "keys copied from another replica because this node had missed writes of them";
-        heal_failures, Counter, "times the copying of missed keys had to wait, because a replica or the datastore was unreachable";
+        heal_failures, Counter, "times the copying of missed keys waited for a replica or the datastore";
         comparing, Gauge, "1 while all keys are compared with those of another replica";
         compared_at, Timestamp, "when the last comparison of all keys ended, in milliseconds since 1970; 0: never";
         compare_micros, Counter, "time of the datastores that comparing has taken, in microseconds";
         keys_compared, Counter, "keys compared with those of another replica";
         keys_differing, Counter, "compared keys in which the replicas differed";
         keys_divergent, Gauge, "keys of this node's range that differed at the last comparison";
-        heal_conflicts, Counter, "keys of which all replicas had missed writes and differed, so that some writes were discarded";
+        heal_conflicts, Counter, "keys that lost writes because every replica had missed some";
         keys_undecided, Gauge, "keys of the last comparison that differ, and no replica is known to be right";
         hint_file_failures, Counter, "times hints could not be saved: they are in memory until that works again";
         writes_parked, Gauge, "writes held back until the node's state allows them";
@@ -231,7 +231,7 @@ stats! {
         hot_key_bytes, Gauge, "memory for hot keys and their values";
         clients_redirected, Counter, "requests of Redis Cluster clients answered with MOVED";
         cache_invalidations, Counter, "messages that have told clients with CLIENT TRACKING to forget keys";
-        cache_reads_uncovered, Counter, "keys that a caching client had to forget at once, because their owner reports no changes";
+        cache_reads_uncovered, Counter, "keys invalidated at once, because their owner reports no changes";
         elements_given_back, Counter, "pops for clients that had disconnected while they were blocked, undone";
         replays_repeated, Counter, "pops sent to a replica again, because it had not yet received the element";
         reads_repeated, Counter, "times a safe read was asked again because its replicas differed";

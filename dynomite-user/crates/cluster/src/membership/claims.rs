@@ -18,8 +18,8 @@ use std::sync::Arc;
 use dynomite_ring::{NODES_MAX, Node, NodeState, PeerId, Token};
 
 use super::{
-    Announcement, ClaimRefusal, MemberOrigin, Membership, Observed, PeerRecord, address, entry, is_in_rack_of,
-    is_same_address, record_of, shares_place,
+    Announcement, ClaimRefusal, MemberOrigin, Membership, Observed, PeerRecord, SKEW_MAX, address, entry,
+    is_in_rack_of, is_same_address, record_of, shares_place,
 };
 use crate::gossip::text::GossipEntry;
 
@@ -187,6 +187,22 @@ impl Membership {
                 .add(&Announcement { node, is_complete: true, state, stamp: now, is_own: false, release: None }, now);
         }
         is_held
+    }
+
+    /// An operator names a node, as a seed provider would. The claim ends unless it is confirmed or repeated.
+    pub(super) fn introduce(&mut self, node: Node, now: u64, observed: &impl Observed) {
+        const WITNESS: &str = "an operator";
+        let is_outdated = |key: &ClaimKey, claim: &OpenClaim| {
+            key.0 == address(&node) && key.3 != node.tokens && claim.witness.as_deref() == Some(WITNESS)
+        };
+        self.claims.open.retain(|key, claim| !is_outdated(key, claim));
+        if self.would_add(&node, observed) {
+            // The stamp is above that of any member whose place the node takes.
+            let (state, stamp) = (NodeState::Normal, now + SKEW_MAX + 1);
+            let announced = Announcement { node, is_complete: true, state, stamp, is_own: false, release: None };
+            let claim = self.claims.add(&announced, now);
+            claim.into_iter().for_each(|claim| _ = claim.witness.get_or_insert_with(|| WITNESS.to_owned()));
+        }
     }
 
     /// Drops claims that are settled or old, and follows those of the first table that no node contradicts.

@@ -15,6 +15,8 @@ pub enum OperatorDecision {
     Remove(Node),
     /// The same, and this node has its tokens.
     Replace(Node),
+    /// This node may connect, and becomes a member when it confirms its place.
+    Introduce(Node),
 }
 
 impl Membership {
@@ -82,6 +84,10 @@ impl Membership {
         observed: &impl Observed,
     ) -> Result<(), ClaimRefusal> {
         let (gone, tokens) = match decision {
+            OperatorDecision::Introduce(node) => {
+                self.introduce(node, now, observed);
+                (None, None)
+            }
             OperatorDecision::Move(tokens) => (None, Some(tokens)),
             OperatorDecision::Remove(node) => (Some(node), None),
             OperatorDecision::Replace(node) => (Some(node.clone()), Some(node.tokens)),

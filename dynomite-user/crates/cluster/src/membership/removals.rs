@@ -14,6 +14,12 @@ impl Membership {
         self.seeds.extend(seeds);
     }
 
+    /// Takes the seeds that were left out of the first ring because they have left it or were replaced. The list of seeds does
+    /// not bring them back, but they may connect.
+    pub fn add_former_seeds(&mut self, seeds: Vec<Node>) {
+        self.seeds.extend(seeds);
+    }
+
     /// Takes the removed members out of the ring, also if they work. Returns them.
     pub fn drop_removed(&mut self, observed: &impl Observed) -> Vec<Node> {
         let peers = self.topology.nodes().skip(1).filter(|(_, node)| observed.is_removed(node));

@@ -121,6 +121,7 @@ impl Replica {
             batch: Batch::new(view.settings.databases),
             applied: self.applied.clone(),
             sent_at: view.now,
+            on_disk: view.on_disk,
             overdue_at: view.now + SILENCE,
             ..Flight::default()
         }
@@ -188,7 +189,7 @@ impl Replica {
                     self.session.end_refusal();
                 }
                 self.speculation.on_answer();
-                cx.out.observations.extend(flight.observation(cx.view.now));
+                flight.observe(cx);
                 self.limits.on_executed(&flight.batch);
                 self.complete(*flight, &replies, Value::of(found).text(), cx);
             }

@@ -1,6 +1,7 @@
 //! A batch with everything that its replies need.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
@@ -21,6 +22,7 @@ use crate::entry::Term;
 use crate::marker::Marker;
 use crate::observation::Observation;
 use crate::position::{Origin, Vector};
+use crate::stopwatch::Lap;
 
 /// A batch that is being planned or executed.
 #[derive(Clone, Default)]
@@ -69,6 +71,8 @@ pub struct Flight {
     /// The new marker, and its bytes. `None`: it is only read.
     pub marker: Option<(Marker, Vec<u8>)>,
     pub sent_at: Moment,
+    /// `View::on_disk` at that time.
+    pub on_disk: Duration,
     pub overdue_at: Moment,
 }
 
@@ -106,11 +110,13 @@ impl Flight {
         }
     }
 
-    /// `None`: the batch has only the log's own commands.
-    pub fn observation(&self, now: Moment) -> Option<Observation> {
+    /// Reports the time of a batch that the datastore has answered, unless it has only the log's own commands.
+    pub fn observe(&self, cx: &mut Context) {
         let effects = self.steps.iter().filter(|step| matches!(step, Step::Effect { .. })).count() as u32;
-        let (reads, writes) = (self.requests[0], self.requests[1] + effects);
-        (reads + writes > 0).then(|| Observation::Batch { reads, writes, took: now.since(self.sent_at) })
+        let (reads, writes, took) = (self.requests[0], self.requests[1] + effects, cx.now.since(self.sent_at));
+        cx.out.observations.extend((reads + writes > 0).then_some(Observation::Batch { reads, writes, took }));
+        let laps = [Lap { at: self.sent_at, on_disk: self.on_disk }, cx.lap()];
+        cx.events.extend(self.jobs.iter().map(|job| Event::Executed(job.task(), laps)));
     }
 
     pub fn is_overdue(&self, now: Moment) -> bool {

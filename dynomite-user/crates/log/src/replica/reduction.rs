@@ -21,7 +21,7 @@ use crate::effect::Effect;
 use crate::entry::Entry;
 use crate::history::Offer;
 use crate::message::{Content, Image, Trouble};
-use crate::position::Vector;
+use crate::position::{NodeId, Vector};
 use crate::record::Record;
 use crate::reduced::{Dropped, Verdict};
 use crate::rules::Rule;
@@ -67,6 +67,25 @@ impl Replica {
     /// Returns true if writes must wait.
     pub fn is_full(&self, view: &View) -> bool {
         self.bytes() > view.bytes_max && (!self.reduced.is_active() || self.reduction.is_blocked)
+    }
+
+    /// Returns how much of their room the entries take that another replica lacks. The files count once the memory is too small.
+    pub(super) fn backlog_percent(&self, view: &View) -> u64 {
+        let on_disk = view.share_of(view.settings.limits.disk);
+        let room = if self.archive.first_logged().is_some() && view.version >= Version::HISTORIES {
+            on_disk.max(view.bytes_max as u64)
+        } else {
+            view.bytes_max as u64
+        };
+        let in_files = if self.reduced.is_active() { self.archive.disk_bytes() } else { 0 };
+        (in_files.max(self.store.bytes() as u64).saturating_mul(100) / room.max(1)).min(100)
+    }
+
+    /// Returns true if that replica can no longer catch up from this log's entries.
+    pub(super) fn has_dropped_entries_of(&self, id: NodeId, view: &View) -> bool {
+        let Some(report) = view.peers.last_report(id).filter(|_| self.reduction.since.is_some()) else { return false };
+        !report.logged.includes(self.store.floor())
+            && self.files_from().is_none_or(|first| !report.logged.includes(&first))
     }
 
     pub(super) fn is_reducing(&self) -> bool {

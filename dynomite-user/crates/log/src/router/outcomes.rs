@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dynomite_base::Stage;
+
 use super::task::is_nothing;
 use super::{Router, Sender, State, Task, replies, waits};
 use crate::call::{Failure, LastWrite, Outcome, Replies};
@@ -32,6 +34,10 @@ impl Router {
             self.sent.remove(&id);
             observe(&task, if task.deadline <= cx.now { CallEnd::Timeout } else { CallEnd::Error }, cx);
         }
+        if task.call.wait.is_none() {
+            let (requests, times) = (task.call.requests.max(1), task.stopwatch.read(cx.lap()));
+            cx.out.observations.push(Observation::Stages { requests, times });
+        }
         if let Some(blocking) = &task.blocking {
             cx.waiters.remove(number, &blocking.keys);
             self.resting.remove(number);
@@ -58,6 +64,9 @@ impl Router {
                 if let (Ok(replies), true) = (&mut outcome, task.call.has_writes && !applied.is_empty()) {
                     replies.last_writes = vec![LastWrite { tokens: cx.tokens.clone(), entries: applied }];
                 }
+                if let (Ok(replies), None) = (&mut outcome, task.call.wait) {
+                    replies.stages = task.stopwatch.read(cx.lap());
+                }
                 cx.out.answers.push((caller, outcome));
             }
             Sender::Node(node, id) => {
@@ -72,6 +81,7 @@ impl Router {
         self.activate(number);
         let Some(task) = self.tasks.get_mut(&number) else { return };
         observe(task, CallEnd::Error, cx);
+        task.stopwatch.enter(Stage::Writer, cx.lap());
         if let State::Sent { id, .. } = std::mem::replace(&mut task.state, State::Waiting(Failure::NoLeader)) {
             self.sent.remove(&id);
         }
@@ -163,6 +173,7 @@ impl Router {
             }
             Ok(replies) if awaits_datastore => {
                 (task.state, task.deadline) = (State::Applying(replies, applied), cx.now + APPLY_TIME);
+                task.stopwatch.enter(Stage::Datastore, cx.lap());
                 self.applying.push(number);
             }
             outcome => self.finish(number, outcome, applied, cx),
@@ -173,6 +184,12 @@ impl Router {
         match event {
             Event::Done(number, outcome, applied) => {
                 self.on_outcome(number, outcome, applied, replica, cx);
+            }
+            Event::Executed(number, [sent, answered]) => {
+                if let Some(task) = self.tasks.get_mut(&number) {
+                    task.stopwatch.enter(Stage::Datastore, sent);
+                    task.stopwatch.enter(Stage::Quorum, answered);
+                }
             }
             Event::Returned(number) => self.repeat(number, cx),
             Event::Voided(number) => self.repeat_void(number, cx),

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use dynomite_base::Stage;
+
 use super::{NOTHING, Router, Sender, State, Task, UNBLOCKED, digests};
 use crate::call::{Barrier, Call, Failure};
 use crate::context::Context;
@@ -54,6 +56,7 @@ impl Router {
         let id = cx.process + self.calls_sent;
         task.state = State::Sent { to, process: cx.peers.process(to), id, is_home, decided, at: cx.now };
         task.unlinked_at = None;
+        task.stopwatch.enter(Stage::Leader, cx.lap());
         // A call that waits at another node has no deadline, and would keep all later answers there.
         let has_receipt = call.has_writes && !(is_home && call.wait.is_some());
         let oldest = self.oldest_awaited(to).unwrap_or(id);

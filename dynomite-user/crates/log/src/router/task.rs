@@ -15,6 +15,7 @@ use crate::effect::name_in;
 use crate::entry::Term;
 use crate::message::{Message, Route, WaitStep};
 use crate::position::{NodeId, Origin, Vector};
+use crate::stopwatch::Stopwatch;
 use crate::waiters::{Awaited, sources};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,6 +54,7 @@ pub struct Task {
     /// The incarnation of that route: the sender's, or this replica's while it waits for the leader's reply.
     pub reader: Option<Origin>,
     pub since: Moment,
+    pub stopwatch: Stopwatch,
     pub deadline: Moment,
     pub state: State,
     /// In the state `Sent`: the message, the node through which it went, and when.

@@ -5,6 +5,7 @@
 
 mod back_lengths;
 mod convert;
+mod parts;
 mod rdb;
 
 use std::borrow::Cow;
@@ -13,6 +14,7 @@ use super::elements::bulk;
 use super::info_fields::value_of;
 use super::learned::field;
 use convert::{convert, oldest_format};
+pub use parts::Parts;
 use rdb::crc64;
 
 /// A version of the RDB format.

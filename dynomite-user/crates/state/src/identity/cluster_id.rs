@@ -41,7 +41,7 @@ impl ClusterId {
         self.places.contains_key(&place_mark(place))
     }
 
-    pub(super) fn has_address(&self, address: &str) -> bool {
+    pub fn has_address(&self, address: &str) -> bool {
         let mark = address_mark(address);
         self.places.values().any(|known| *known == mark)
     }

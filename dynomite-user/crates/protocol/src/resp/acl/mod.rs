@@ -46,6 +46,8 @@ pub struct Users {
 pub struct AclSettings<'a> {
     /// The password of the user `default`, if no rules name this user.
     pub password: Option<&'a str>,
+    /// That user's second password during a rotation.
+    pub next_password: Option<&'a str>,
     /// Users that may not do everything may run scripts. The datastore runs these with all rights.
     pub trusts_scripts: bool,
 }
@@ -73,6 +75,10 @@ pub struct User {
     is_limited: AtomicBool,
     /// It was changed or removed, so that its clients must log in again.
     is_revoked: AtomicBool,
+    /// Its passwords are those of `AclSettings`. A change of them disconnects no client.
+    has_settings_password: bool,
+    /// The same user with its former passwords, which clients may still hold.
+    predecessor: Option<Arc<User>>,
 }
 
 impl Default for Users {
@@ -85,13 +91,19 @@ impl Default for Users {
 impl Users {
     /// One user that may do everything after this password.
     pub fn open(password: Option<&str>) -> Users {
-        let user = User::open(password);
+        Users::of_settings(AclSettings { password, ..AclSettings::default() })
+    }
+
+    /// The same with the passwords of these settings.
+    pub fn of_settings(terms: AclSettings<'_>) -> Users {
+        let mut user = User::open(terms.password);
+        user.passwords.extend(terms.next_password.map(|password| hash(password.as_bytes())));
         Users { by_name: BTreeMap::from([(user.name.clone(), Arc::new(user))]) }
     }
 
     /// Parses an ACL file. The error has every invalid line.
     pub fn parse(text: &str, terms: AclSettings<'_>) -> Result<Users, Vec<InvalidLine>> {
-        let (mut users, mut invalid) = (Users::open(terms.password), Vec::new());
+        let (mut users, mut invalid) = (Users::of_settings(terms), Vec::new());
         let mut lines = BTreeMap::new();
         for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| words(line).next().is_some()) {
             match User::parse(line, terms.trusts_scripts) {
@@ -136,11 +148,16 @@ impl Users {
         user.filter(|user| is_right && user.is_on)
     }
 
-    /// Takes the place of `before`. Users that are the same stay the same objects; all others are revoked.
+    /// Takes the place of `before`. Users that are the same stay the same objects. All others are revoked, unless only
+    /// the password of the settings has changed.
     pub fn succeed(&mut self, before: &Users) {
         for (name, old) in &before.by_name {
             match self.by_name.get_mut(name) {
                 Some(new) if new.is_same(old) => *new = old.clone(),
+                Some(new) if new.has_settings_password && old.has_settings_password => match Arc::get_mut(new) {
+                    Some(new) => new.predecessor = Some(old.clone()),
+                    None => old.revoke(),
+                },
                 _ => old.revoke(),
             }
         }
@@ -160,6 +177,8 @@ impl User {
             permit: None,
             is_limited: AtomicBool::new(true),
             is_revoked: AtomicBool::new(false),
+            has_settings_password: false,
+            predecessor: None,
         }
     }
 
@@ -167,6 +186,7 @@ impl User {
         User {
             is_on: true,
             needs_no_password: password.is_none(),
+            has_settings_password: password.is_some(),
             passwords: password.iter().map(|password| hash(password.as_bytes())).collect(),
             selectors: vec![Selector::everything()],
             permit: Some(Permit::default()),
@@ -286,6 +306,7 @@ impl User {
     fn revoke(&self) {
         self.is_revoked.store(true, Ordering::Relaxed);
         self.is_limited.store(true, Ordering::Relaxed);
+        self.predecessor.iter().for_each(|predecessor| predecessor.revoke());
     }
 
     fn is_same(&self, other: &User) -> bool {

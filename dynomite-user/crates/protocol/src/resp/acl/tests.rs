@@ -209,3 +209,17 @@ fn users_that_change_are_revoked() {
     assert!(clients[1].is_limited() && clients[1].permit().is_none());
     assert!(Arc::ptr_eq(after.get(b"a").expect("a"), &clients[0]));
 }
+
+#[test]
+fn a_new_password_of_the_settings_revokes_no_client_but_new_rules_revoke_all() {
+    let of =
+        |password, next_password| Users::of_settings(AclSettings { password, next_password, trusts_scripts: false });
+    let (first, mut both, mut last) = (of(Some("old"), None), of(Some("old"), Some("new")), of(Some("new"), None));
+    let early = first.log_in(b"default", b"old").unwrap().clone();
+    both.succeed(&first);
+    assert!(both.log_in(b"default", b"old").is_some() && both.log_in(b"default", b"new").is_some());
+    last.succeed(&both);
+    assert!(last.log_in(b"default", b"old").is_none() && !early.is_revoked());
+    Users::parse("user default on >new ~a +get", AclSettings::default()).unwrap().succeed(&last);
+    assert!(early.is_revoked());
+}

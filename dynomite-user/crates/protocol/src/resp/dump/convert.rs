@@ -3,8 +3,8 @@
 use super::Format;
 use super::rdb::{Reader, write_number, write_string};
 
-const SET: u8 = 2;
-const HASH: u8 = 4;
+pub const SET: u8 = 2;
+pub const HASH: u8 = 4;
 pub const STREAM: u8 = 19;
 pub const SET_LISTPACK: u8 = 20;
 /// Each further type of streams adds to the one before: the time of a consumer's last read, the records of `XADD … IDMP`, and

@@ -229,6 +229,7 @@ fn log_slow(
         client: effects.addresses(client).0,
         request_bytes: info.bytes.into(),
         reply_bytes,
+        stages: stats.stages(),
     };
     stats.log_slow(&entry, info.class() == LatencyClass::Blocking);
 }

@@ -96,7 +96,7 @@ impl Lanes {
             };
             self.last_number += 1;
             run.call.frames = std::mem::take(&mut run.frames).into();
-            run.call.requests = run.tickets.len() as u32;
+            (run.call.requests, run.call.started) = (run.tickets.len() as u32, Some(run.started));
             let waited = now.since(run.started).as_millis() as u32;
             let scripts = std::mem::take(&mut run.call.scripts);
             let call = Call { timeout: run.call.timeout.saturating_sub(waited), scripts, ..run.call.clone() };

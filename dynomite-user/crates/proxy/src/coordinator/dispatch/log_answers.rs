@@ -1,7 +1,7 @@
 //! Passes the answers of the log's writer to the requests of each call.
 
 use bytes::Bytes;
-use dynomite_base::{Moment, Stat};
+use dynomite_base::{Moment, StageTimes, Stat};
 use dynomite_log::call::{self, Level, Outcome};
 use dynomite_protocol::resp::scan::ReplyScanner;
 use dynomite_protocol::resp::{give_back, transaction};
@@ -63,6 +63,7 @@ impl Coordinator {
         }
         let has_client = state.is_some();
         let turns = state.filter(|_| run.call.wait.is_some()).and_then(|state| state.logged.turns.take());
+        self.stats.set_stages(replies.stages);
         let mut rest: &[u8] = &replies.frames;
         let mut next_reply = || match ReplyScanner::default().scan(rest) {
             Scanned::Reply { len, is_error } => Reply { frame: rest.split_off(..len).unwrap_or_default(), is_error },
@@ -109,6 +110,7 @@ impl Coordinator {
                 _ => self.close(ticket, reply, now, effects),
             }
         }
+        self.stats.set_stages(StageTimes::default());
     }
 
     /// Returns false if the ticket is closed already.

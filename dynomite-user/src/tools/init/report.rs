@@ -1,0 +1,78 @@
+//! Prints the cluster that `init` has planned, and the operator's next steps.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::plan::{Plan, PlannedNode};
+use crate::tools::say;
+
+/// Lists the hosts of each rack, so that a mistyped name shows.
+pub fn layout(plan: &Plan, new: &[&PlannedNode], before: Option<&Plan>) {
+    let mut datacenters = BTreeMap::<&str, BTreeMap<&str, Vec<String>>>::new();
+    for node in &plan.nodes {
+        let mark = if new.contains(&node) && new.len() < plan.nodes.len() { " (new)" } else { "" };
+        datacenters
+            .entry(&node.datacenter)
+            .or_default()
+            .entry(&node.rack)
+            .or_default()
+            .push(format!("{}{mark}", node.host));
+    }
+    let counted = |count: usize, word: &str| format!("{count} {word}{}", if count == 1 { "" } else { "s" });
+    for (datacenter, racks) in &datacenters {
+        say!("Datacenter {datacenter} has {}, each with a copy of all data:", counted(racks.len(), "rack"));
+        for (rack, hosts) in racks {
+            let is_in_rack = |node: &PlannedNode| node.datacenter == *datacenter && node.rack == *rack;
+            let mark =
+                if before.is_some_and(|before| !before.nodes.iter().any(is_in_rack)) { ", a NEW rack" } else { "" };
+            say!("  {rack} ({}{mark}): {}", counted(hosts.len(), "node"), hosts.join(", "));
+        }
+        let sizes = || racks.values().map(Vec::len);
+        if sizes().min() != sizes().max() {
+            say!(
+                "Warning: the racks differ in size, so the nodes of the smaller ones need more memory. Check their names."
+            );
+        }
+        if racks.len() == 2 && plan.has_quorum_level() {
+            say!(
+                "Warning: with two racks, quorum levels fail when any node is down. Add a third rack, or use \
+                 --set read_consistency=dc_one --set write_consistency=dc_one."
+            );
+        }
+    }
+}
+
+/// `before` is `None` for a new cluster.
+pub fn new_hosts(plan: &Plan, new: &[&PlannedNode], before: Option<&Plan>, directory: &Path) {
+    for node in new {
+        say!("{}/{}  {}", node.datacenter, node.rack, directory.join(&node.host).join("dynomite.yml").display());
+    }
+    layout(plan, new, before);
+    if before.is_none() && !plan.options.contains_key("read_consistency") {
+        say!("{}", plan.workload.cost());
+    }
+    if plan.evicts() {
+        say!("Set maxmemory in each new node's redis.conf, and add its lines to the configuration of its datastore.");
+    }
+    if !new.iter().all(|node| node.is_local()) {
+        say!("Copy each new node's files to /etc/dynomite of its host, readable by the user dynomite.");
+    }
+    if plan.has_memcached() && before.is_some() {
+        return say!("On one new host at a time, start memcached and the node, and finish `dynomite admin join`.");
+    }
+    let password = match plan.password {
+        true => format!(" with the password in {}", directory.join("password").display()),
+        false => String::new(),
+    };
+    say!("Start an empty datastore{password} and the node on each new host.");
+    let old = || before.iter().flat_map(|before| &before.nodes);
+    let grows_rack = |node: &&PlannedNode| {
+        old().any(|old| old.shares_rack(node)) && !old().any(|old| old.shares_rack(node) && old.tokens == node.tokens)
+    };
+    match (new.iter().any(grows_rack), new.last()) {
+        (true, _) => say!("Then run `dynomite admin rebalance --apply` on {}.", plan.nodes[0].host),
+        (false, last) => {
+            last.into_iter().for_each(|last| say!("Then wait for `dynomite admin check --wait` on {}.", last.host));
+        }
+    }
+}

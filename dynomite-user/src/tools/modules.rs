@@ -1,0 +1,45 @@
+//! The modules of the cluster's datastores. A temporary datastore needs them to read a backup that has their types.
+//!
+//! Their paths come from this node's datastore or from the operator. A backup must not name code that is run.
+
+use std::path::PathBuf;
+
+use dynomite_log::Value;
+
+use super::copy;
+use crate::config::Config;
+use crate::daemon::conversation::with_datastore;
+
+#[derive(Clone)]
+pub struct Module {
+    pub name: String,
+    /// `None`: the datastore does not say, or this host has no such file.
+    pub path: Option<PathBuf>,
+    pub arguments: Vec<String>,
+}
+
+/// Returns the modules that this node's datastore has loaded, without those that are a part of its program.
+pub fn of_datastore(config: &Config) -> anyhow::Result<Vec<Module>> {
+    let mut datastore = with_datastore(config, &config.datastore.address)?;
+    datastore.send(&["MODULE", "LIST"])?;
+    let reply = copy::receive(&mut datastore)?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let module = |module: &Value<'_>| {
+        let field =
+            |name: &[u8]| module.list().chunks_exact(2).find(|pair| pair[0].text() == Some(name)).map(|pair| &pair[1]);
+        let (name, path) = (text(field(b"name")?.text()?), field(b"path").and_then(Value::text).map(text));
+        let is_built_in = path.as_ref().is_some_and(|path| path.is_empty() || *path == name);
+        let path = path.map(PathBuf::from).filter(|path| path.is_absolute() && path.is_file());
+        let arguments = field(b"args").map(Value::texts).unwrap_or_default().into_iter().map(text).collect();
+        (!is_built_in).then_some(Module { name, path, arguments })
+    };
+    Ok(Value::of(&reply).list().iter().filter_map(module).collect())
+}
+
+/// Returns the options with which a datastore loads these modules.
+pub fn options(modules: &[Module]) -> Vec<String> {
+    let of = |module: &Module| {
+        Some([vec!["--loadmodule".to_owned(), module.path.as_ref()?.display().to_string()], module.arguments.clone()])
+    };
+    modules.iter().filter_map(of).flatten().flatten().collect()
+}
