@@ -5,7 +5,7 @@
 //! |---|---|
 //! | its own address | takes its tokens and the other members from that ring |
 //! | the member of `replaces` | waits until that member is down, and takes its tokens and the other members |
-//! | neither | waits for a link and for its turn by `join_after`, and starts with its files |
+//! | neither | waits for its turn by `join_after`, and starts with its files |
 //!
 //! A member with `peer_tls`, `peer_allow` or the guard refuses unknown nodes. The node then introduces itself at the stats ports of
 //! its seeds, with the credentials of an operator.
@@ -72,7 +72,7 @@ pub fn wait(config: &Config, verifier: &Arc<Verifier>, seeds: &[Seed]) -> anyhow
     if identity::is_saved(config) || !keeps_state && config.join_after.is_none() {
         return Ok(None);
     }
-    let arrival = Arrival {
+    let mut arrival = Arrival {
         config,
         verifier,
         address: advertise::address(config, &environment),
@@ -91,6 +91,10 @@ pub fn wait(config: &Config, verifier: &Arc<Verifier>, seeds: &[Seed]) -> anyhow
             }
             Err(_) => {}
         }
+        // The node may wait because of its certificate, which an operator then corrects.
+        if let Ok(tls) = config.load_peer_tls() {
+            arrival.tls = tls.map(Arc::new);
+        }
     };
     // The lookup of a name may still block.
     runtime.shutdown_background();
@@ -103,12 +107,11 @@ impl Arrival<'_> {
         let config = self.config;
         let contacts = if config.enable_gossip { self.find_contacts(seeds).await } else { Vec::new() };
         let mut table = self.ask(&contacts);
-        if !matches!(table, Ok(Some(_))) && self.introduce(&contacts, &config.tokens).await {
+        if table.is_none() && self.introduce(&contacts, &config.tokens).await {
             tokio::time::sleep(ADMISSION_TIME).await;
             table = self.ask(&contacts);
         }
-        let refusal = table.as_ref().err().cloned();
-        let ring = table.ok().flatten().filter(|table| table[0].knowledge == RingKnowledge::Known);
+        let ring = table.filter(|table| table[0].knowledge == RingKnowledge::Known);
         let ring: Vec<GossipEntry> = ring.into_iter().flatten().filter(GossipEntry::is_member).collect();
         let is_in_rack = |entry: &GossipEntry| (&entry.datacenter, &entry.rack) == (&config.datacenter, &config.rack);
         if let Some(own) = ring.iter().find(|entry| is_in_rack(entry) && is_at(entry, &self.address)) {
@@ -144,12 +147,6 @@ impl Arrival<'_> {
                 return Ok(Err(format!("replaces: this node still waits: {why}")));
             }
         }
-        // The node would take its range without the keys, and serve that alone.
-        if let Some(why) = refusal.filter(|_| config.fill_empty_datastore) {
-            tokio::time::sleep(RETRY_PERIOD).await;
-            let advice = "check the certificates, the admin_token and the firewall";
-            return Ok(Err(format!("this node still waits, because members run and it gets no link: {why}; {advice}")));
-        }
         let Some(before) = &config.join_after else { return Ok(Ok(None)) };
         // If a range had a joining node in every rack, none of them would find its keys. The members report the node meanwhile.
         self.introduce(&contacts, &config.tokens).await;
@@ -179,8 +176,7 @@ impl Arrival<'_> {
     }
 
     /// Returns the table of a member, if possible of one that knows the ring. The peer port is the one that TLS protects.
-    /// The error is that of one contact, if the links to all have failed.
-    fn ask(&self, contacts: &[Contact]) -> Result<Option<Vec<GossipEntry>>, String> {
+    fn ask(&self, contacts: &[Contact]) -> Option<Vec<GossipEntry>> {
         let HostPort { host, port } = self.address.clone();
         let own = GossipEntry { host, port: Some(port), state: NodeState::Joining, ..entry(self.topology.own()) };
         let ask = |contact: &Contact| {
@@ -190,22 +186,18 @@ impl Arrival<'_> {
             let (verifier, topology) = (self.verifier.clone(), self.topology.clone());
             let handshake =
                 Handshake { verifier, topology, callee: node, purpose: LinkPurpose::Gossip, now: Moment(0) };
-            ask_for_table(&Callee { handshake, protocol: self.config.protocol, known: None, tls }, &own)
-                .map_err(|why| format!("{}: {why}", contact.seed.address()))
+            ask_for_table(&Callee { handshake, protocol: self.config.protocol, known: None, tls }, &own).ok()?
         };
-        let replies: Vec<_> = std::thread::scope(|scope| {
+        let tables: Vec<Vec<GossipEntry>> = std::thread::scope(|scope| {
             let threads: Vec<_> = contacts.iter().map(|contact| scope.spawn(|| ask(contact))).collect();
-            threads.into_iter().filter_map(|thread| thread.join().ok()).collect()
+            threads.into_iter().filter_map(|thread| thread.join().ok()?).collect()
         });
-        if let Some(Err(why)) = replies.first().filter(|_| replies.iter().all(Result::is_err)) {
-            return Err(why.clone());
-        }
         // The member that reaches the most others has the best view.
         let rank = |table: &Vec<GossipEntry>| {
             let reached = table.iter().filter(|entry| entry.is_member() && entry.state != NodeState::Down).count();
             (table[0].knowledge == RingKnowledge::Known, reached)
         };
-        Ok(replies.into_iter().flatten().flatten().filter(|table| !table.is_empty()).max_by_key(rank))
+        tables.into_iter().filter(|table| !table.is_empty()).max_by_key(rank)
     }
 
     /// Returns true if a member has taken the introduction.

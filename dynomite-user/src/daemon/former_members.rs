@@ -39,10 +39,6 @@ impl FormerMembers {
         self.0.iter().rfind(|seed| seed.host == name || format!("{}:{}", seed.host, seed.port) == name)
     }
 
-    pub fn all(&self) -> &[Seed] {
-        &self.0
-    }
-
     pub fn has(&self, seed: &Seed) -> bool {
         self.0.iter().any(|former| former.address() == seed.address())
     }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use dynomite_tests::address::{Host, STATS_PORT};
+use dynomite_tests::address::Host;
 use dynomite_tests::site::Site;
 use dynomite_tests::until::holds_within;
 use dynomite_tests::{Value, until};
@@ -79,15 +79,22 @@ fn a_dead_host_is_replaced_by_two_commands_under_load() {
     let keys = |at: usize| site.status(new)[at]["keys"].as_u64().unwrap();
     until("the rack has each key once", || keys(4) + keys(5) == written as u64);
 
-    let seeds = |host: Host| site.file(host).with_file_name("seeds");
-    let present: String =
-        site.read(&format!("{}/seeds", hosts[0].0)).replace(&format!("{}:", dead.0), &format!("{}:", new.0));
-    hosts[..5].iter().for_each(|host| fs::write(seeds(*host), &present).unwrap());
     restart_all(&mut site);
     assert_eq!(run(&file, "admin check --wait", 0), HEALTHY);
     assert!(hosts[..5].iter().all(|host| ring(&site, *host) == after));
     let ended = site.start_node(dead).wait(Duration::from_secs(30));
     assert_eq!(ended.and_then(|status| status.code()), Some(1), "the old host must not come back");
+
+    // Members whose seeds do not name the old host refuse its certificate.
+    let seeds = |host: Host| site.file(host).with_file_name("seeds");
+    let present: String =
+        site.read(&format!("{}/seeds", hosts[0].0)).replace(&format!("{}:", dead.0), &format!("{}:", new.0));
+    hosts[..5].iter().for_each(|host| fs::write(seeds(*host), &present).unwrap());
+    restart_all(&mut site);
+    run(&file, "admin check --wait", 0);
+    let returned = site.start_node(dead);
+    until("the old host serves nothing", || returned.log().contains("has no member with this node's certificate"));
+    assert!(run(&site.file(dead), "admin readyz", 1).contains("the cluster refuses this node"));
     assert_has(&mut site.client(hosts[2]), written);
 }
 
@@ -100,19 +107,19 @@ fn a_new_host_with_a_wrong_certificate_waits_and_the_wrong_host_is_not_replaced(
     run(&site.file(hosts[0]), "admin check --wait", 0);
     site.init_with(&format!("dc/r0={}", new.0), 0);
     other.init_with(&format!("--tls dc/r0={}", new.0), 0);
-    for name in ["ca.crt", "node.crt", "node.key"] {
-        fs::copy(other.file(new).with_file_name(name), site.file(new).with_file_name(name)).unwrap();
-    }
+    let own = ["ca.crt", "node.crt", "node.key"].map(|name| {
+        let file = site.file(new).with_file_name(name);
+        let text = fs::read(&file).unwrap();
+        fs::copy(other.file(new).with_file_name(name), &file).unwrap();
+        (file, text)
+    });
     site.start(&[new]);
-    until("the node waits", || site.running[3].0.log().contains("members run and it gets no link"));
-    drop(site.take(new));
-    // Without the members' stats ports the node starts, and must not begin a cluster of its own.
-    let text = fs::read_to_string(site.file(new)).unwrap();
-    fs::write(site.file(new), text.replace(&format!(":{STATS_PORT}"), &format!(":{}", STATS_PORT + 1))).unwrap();
-    site.start(&[new]);
-    until("its links fail", || site.running[3].0.log().contains("is unreachable: the certificate is not signed"));
-    assert!(!holds_within(Duration::from_secs(5), || site.running[3].0.log().contains("JOINING -> NORMAL")));
-    drop(site.take(new));
+    let log = |site: &Site| site.running[3].0.log();
+    until("its links fail", || log(&site).contains("is unreachable: the certificate is not signed"));
+    assert!(!holds_within(Duration::from_secs(5), || log(&site).contains("JOINING -> NORMAL")));
+    own.into_iter().for_each(|(file, text)| fs::write(file, text).unwrap());
+    until("the node joins with its corrected files", || log(&site).contains("JOINING -> NORMAL"));
+    run(&site.file(new), "admin check --wait", 0);
 
     drop(site.take(hosts[2]));
     until("the node is down", || site.status(hosts[1]).iter().any(|member| member["up"] == false));

@@ -85,8 +85,8 @@ impl NodeOfLog {
         let state = self.cluster.shared().node.state();
         let is_starting = !self.was_readable && matches!(state, NodeState::Joining | NodeState::Resuming);
         let drains = self.cluster.shared().mode.handover().drains;
-        // A member that runs may have data, so a new node that it rejects must not begin a cluster.
-        let rejects = |(_, node)| self.cluster.status(node).is_some_and(|peer| peer.rejects());
+        // A member that has run may have data, so a new node that it has rejected must not begin a cluster.
+        let rejects = |(_, node)| self.cluster.status(node).is_some_and(|peer| peer.has_ever_rejected());
         let is_rejected = !self.was_readable && self.topology.nodes().skip(1).any(rejects);
         (state.is_complete() || is_starting) && !self.cluster.shared().fence.is_excluded() && !drains && !is_rejected
     }

@@ -60,6 +60,10 @@ pub struct PeerStatus {
     on_first_try: Box<dyn Fn() + Send + Sync>,
     /// The peer has accepted the last connection, which has ended before it became a link.
     has_rejected: AtomicBool,
+    /// The same for any attempt since its last link.
+    has_ever_rejected: AtomicBool,
+    /// Since its last link, it has said that our certificate is that of no member.
+    disowns: AtomicBool,
     /// Disabled by an operator.
     is_disabled: AtomicBool,
     /// How often a connection to the peer stopped answering.
@@ -126,6 +130,8 @@ impl PeerStatus {
             on_first_try: Box::new(on_first_try),
             is_disabled: AtomicBool::new(false),
             has_rejected: AtomicBool::new(false),
+            has_ever_rejected: AtomicBool::new(false),
+            disowns: AtomicBool::new(false),
             stalls: AtomicU32::new(0),
             state: AtomicU8::new(NodeState::Normal as u8),
             is_datastore_away: AtomicBool::new(false),
@@ -158,6 +164,8 @@ impl PeerStatus {
             // It may run another release now.
             *lock(&self.knows_hints) = None;
         }
+        self.disowns.store(false, Ordering::Relaxed);
+        self.has_ever_rejected.store(false, Ordering::Relaxed);
         let is_first = was_down && self.condition.is_unknown();
         // Later than the link is counted: another worker must see one of the two.
         self.is_expected.store(false, Ordering::Release);
@@ -206,11 +214,25 @@ impl PeerStatus {
 
     pub fn set_rejected(&self, has_rejected: bool) {
         self.has_rejected.store(has_rejected, Ordering::Relaxed);
+        self.has_ever_rejected.fetch_or(has_rejected, Ordering::Relaxed);
+    }
+
+    /// Returns true if the peer has rejected this node since its last link, also if it has stopped since.
+    pub fn has_ever_rejected(&self) -> bool {
+        self.has_ever_rejected.load(Ordering::Relaxed) && !self.has_links()
     }
 
     /// Returns true if the peer runs and this node gets no link to it, as with a certificate that one of them does not trust.
     pub fn rejects(&self) -> bool {
         self.has_rejected.load(Ordering::Relaxed) && !self.has_links()
+    }
+
+    pub fn on_disowned(&self) {
+        self.disowns.store(true, Ordering::Relaxed);
+    }
+
+    pub fn disowns(&self) -> bool {
+        self.disowns.load(Ordering::Relaxed)
     }
 
     pub fn disable(&self, disabled: bool) {

@@ -163,3 +163,8 @@ fn provider() -> Arc<CryptoProvider> {
 fn provider() -> Arc<CryptoProvider> {
     unreachable!("every use of TLS begins with `Files::load`, which fails without the feature tls")
 }
+
+/// Returns true if this text of `reason` says that the other node knows no member with our certificate.
+pub fn is_disowning(reason: &str) -> bool {
+    reason == self::reason(&Error::AlertReceived(AlertDescription::CertificateUnknown))
+}

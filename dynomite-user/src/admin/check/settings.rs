@@ -32,6 +32,7 @@ pub(super) fn judge(members: &[MemberRow], reports: &Reports<'_>, found: &mut Fi
         if let Some((first, _)) = ahead.next() {
             let others = match ahead.count() {
                 0 => String::new(),
+                1 => ", as does one more node".to_owned(),
                 more => format!(", as do {more} more nodes"),
             };
             let finding =

@@ -514,6 +514,9 @@ impl<T: Transport> PeerLink<T> {
     /// Reports why there is no link.
     pub(crate) fn report_failure(&self, why: &dyn Display, is_rejection: bool, now: Moment) {
         self.peer_status.set_rejected(is_rejection);
+        if is_rejection && dynomite_tls::is_disowning(&why.to_string()) {
+            self.peer_status.on_disowned();
+        }
         self.peer_status.missed(why, now);
     }
 

@@ -302,7 +302,12 @@ impl<T: Transport> Peers<T> {
     /// Returns the peers that decide whether the cluster refuses this node.
     pub(crate) fn voters(&self) -> impl Iterator<Item = Voter> {
         let peers = self.by_id.iter().flatten().filter(|peer| !peer.is_disabled).map(|peer| &peer.peer_status);
-        peers.map(|peer| Voter { address: peer.id(), has_links: peer.has_links(), is_untried: peer.awaits_first_try() })
+        peers.map(|peer| Voter {
+            address: peer.id(),
+            has_links: peer.has_links(),
+            is_untried: peer.awaits_first_try(),
+            disowns: peer.disowns(),
+        })
     }
 
     pub fn state_of(&self, peer: PeerId) -> NodeState {

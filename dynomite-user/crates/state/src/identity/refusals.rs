@@ -45,6 +45,8 @@ pub struct Voter {
     pub has_links: bool,
     /// The first attempt to connect has not ended. It counts as agreeing until then.
     pub is_untried: bool,
+    /// It refuses this node's certificate as that of no member, so no handshake can say more.
+    pub disowns: bool,
 }
 
 #[derive(Default)]
@@ -102,7 +104,6 @@ impl Refusals {
         process: impl Fn(&str) -> Option<u64>,
         now: Moment,
     ) -> Option<Mismatch> {
-        self.current(now).next()?;
         let is_about_own_place = |refusal: &&LinkRefusal| {
             refusal.direction == LinkDirection::Incoming && refusal.mismatch.kind == MismatchKind::Place
         };
@@ -118,13 +119,22 @@ impl Refusals {
             MismatchKind::Removed => false,
         };
         let (mut agreeing, mut against) = (1, Vec::new());
-        for Voter { address, has_links, is_untried } in members {
+        let mut disowning = Vec::new();
+        for Voter { address, has_links, is_untried, disowns } in members {
+            if disowns && !has_links {
+                disowning.push(address);
+                continue;
+            }
             let refusal = match has_links {
                 true => process(&address).and_then(|process| callers.get(&process).copied()),
                 false => self.outgoing(&address, now).filter(counts),
             };
             agreeing += usize::from((has_links || is_untried) && refusal.is_none());
             against.extend(refusal);
+        }
+        // The members are older than the refusal of a former member, so they win a tie.
+        if let Some(address) = disowning.first().filter(|_| disowning.len() + against.len() >= agreeing) {
+            return Some(Mismatch::disowned(address));
         }
         let loses_tie = against.len() == agreeing && against.iter().all(|refusal| refusal.is_older);
         (against.len() > agreeing || loses_tie).then(|| against[0].mismatch.clone())

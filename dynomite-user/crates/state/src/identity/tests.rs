@@ -66,6 +66,7 @@ fn pair(one: &str, other: &str) -> (Process, Process) {
 
 fn is_excluded(process: &Process, linked: &[&str]) -> bool {
     let voter = |(_, node): (_, &Node)| Voter {
+        disowns: false,
         address: address_of(node),
         has_links: linked.contains(&node.host.as_str()),
         is_untried: false,

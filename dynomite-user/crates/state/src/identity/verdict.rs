@@ -46,6 +46,12 @@ pub struct Mismatch {
 }
 
 impl Mismatch {
+    pub(super) fn disowned(member: &str) -> Mismatch {
+        let text =
+            format!("{member} has no member with this node's certificate, so this node is new, replaced or removed");
+        Mismatch { kind: MismatchKind::Place, text }
+    }
+
     pub(super) fn invalid(sender: &str) -> Mismatch {
         Mismatch { kind: MismatchKind::Cluster, text: format!("{sender} has sent an invalid handshake") }
     }

@@ -9,7 +9,6 @@ use dynomite_cluster::{GossipEntry, Membership, Observed as _, RingKnowledge};
 use dynomite_replication::ClusterEnvironment as _;
 use dynomite_ring::release::ADMITS_NEWCOMERS;
 use dynomite_ring::{Node, NodeState};
-use dynomite_tls::Migration;
 
 use super::{Gossip, GossipTarget, is_of};
 use crate::daemon::members;
@@ -57,15 +56,7 @@ impl Gossip {
         // A replaced node that returns stops only when its successor has confirmed that.
         let own = membership.topology().own();
         let replaced = self.cluster.config.replaces.iter().map(|old| Node { host: old.host.clone(), ..own.clone() });
-        // A former member that gets no link would never learn that it is out, and serve its old keys. Its address may belong
-        // to anybody by now, so it needs a certificate.
-        let config = &self.cluster.config;
-        let needs_certificate = self.cluster.tls.is_some() && config.tls_migration == Migration::Require;
-        let former: Vec<Node> =
-            lock(&self.cluster.former).all().iter().map(|seed| members::node(config, seed)).collect();
-        let former = former.into_iter().filter(|node| needs_certificate && node.secured);
-        let newcomers = self.newcomers.admitted().map(node);
-        membership.expected().into_iter().chain(newcomers).chain(replaced).chain(former).collect()
+        membership.expected().into_iter().chain(self.newcomers.admitted().map(node)).chain(replaced).collect()
     }
 
     /// Returns the members that this node must reach before it announces itself, if it is a newcomer.
