@@ -87,20 +87,24 @@ fn an_import_survives_the_ordinary_events_at_its_source() {
         (&["FLUSHALL", "SET f 1"], "f"),
     ];
     let copies = || import.log().matches("To switch over").count();
-    for (before, (lines, keys)) in (1..).zip(events) {
+    let interruptions = || import.log().matches("is interrupted").count();
+    for (lines, keys) in events {
+        let before = copies();
         let mut writer = source.client();
         writer.send(&lines.iter().flat_map(|line| dynomite_tests::resp::words(line)).collect::<Vec<u8>>());
         lines.iter().for_each(|line| assert!(!writer.reply().is_error(), "{line}"));
-        until("all keys are compared again", || copies() > before);
+        // No report is lost with the connection for commands, so the import may just open that again.
+        until("all keys are compared again", || copies() > before || lines[0].ends_with("normal"));
         until(lines[0], || {
             let mut found: Vec<String> = client.ask("KEYS *").elements().iter().map(Value::text).collect();
             found.sort();
-            found.join(" ") == format!("{keys} own")
+            found.join(" ") == format!("{keys} own") && copies() == interruptions() + 1
         });
     }
+    let before = copies();
     source.client().ask("CONFIG SET timeout 1");
     std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(copies(), 5, "an idle connection was closed");
+    assert_eq!(copies(), before, "an idle connection was closed");
     assert!(end(import, 0).contains("The import is complete"));
 }
 

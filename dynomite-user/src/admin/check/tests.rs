@@ -35,7 +35,7 @@ fn the_removal_of_a_node_is_suggested_only_while_no_key_waits_for_a_copy() {
     let action = |keys_in_doubt| {
         let mut report = NodeReport::default();
         report.figures.log = Some(api::LogStatus { keys_in_doubt, ..Default::default() });
-        let down = MemberRow { seen: Some("DOWN".into()), ..MemberRow::default() };
+        let down = MemberRow { host: "down".into(), seen: Some("DOWN".into()), ..MemberRow::default() };
         let check = judge(&[down, MemberRow { report: Some(report), ..MemberRow::default() }]);
         check.findings.into_iter().find(|one| one.finding == "the node is down").unwrap().action
     };

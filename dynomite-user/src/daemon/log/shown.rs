@@ -134,6 +134,11 @@ impl Sections for ShownLog {
         section.gauge("term", "the last term that this replica has granted", status.term);
         section.gauge("bytes", "the size of the entries that the log keeps", status.bytes as u64);
         section.gauge(
+            "full",
+            "1 while the log is at log_bytes_max, so that writes fail after the timeout",
+            status.is_full.into(),
+        );
+        section.gauge(
             "backlog_percent",
             "how much of their room in memory and on disk the entries take that another replica lacks",
             status.backlog_percent,
@@ -147,11 +152,6 @@ impl Sections for ShownLog {
             "rebuilding",
             "1 while the datastore gets all keys from another replica",
             status.is_rebuilding.into(),
-        );
-        section.gauge(
-            "full",
-            "1 while the log is at log_bytes_max, so that writes fail after the timeout",
-            status.is_full.into(),
         );
         section.gauge(
             "clock_wrong",

@@ -27,8 +27,13 @@ impl Stage {
     }
 
     pub fn histogram(self) -> Histogram {
-        use Histogram::{stage_datastore, stage_disk, stage_leader, stage_quorum, stage_writer};
-        [stage_writer, stage_datastore, stage_leader, stage_quorum, stage_disk][self as usize]
+        [
+            Histogram::stage_writer,
+            Histogram::stage_datastore,
+            Histogram::stage_leader,
+            Histogram::stage_quorum,
+            Histogram::stage_disk,
+        ][self as usize]
     }
 }
 

@@ -316,7 +316,8 @@ mod tests {
 
     #[test]
     fn every_row_is_counted_or_says_that_it_is_not() {
-        let mut text = String::new();
+        // The stages of a request choose their histograms beside the tables.
+        let mut text = include_str!("stages.rs").to_owned();
         for directory in ["..", "../../src"] {
             sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(directory), &mut text);
         }

@@ -172,6 +172,9 @@ impl<H: Host> Worker<H> {
                 self.io.peers.mark(index);
             }
         }
+        if !is_greeted && self.control.fence.is_excluded() {
+            self.review_exclusion();
+        }
         sound
     }
 
