@@ -210,7 +210,8 @@ impl Target {
             match (Value::of(&dump).text(), Value::of(&time).integer()) {
                 (Some(dump), Some(time @ (-1 | 1..))) => {
                     self.written.iter_mut().for_each(|written| _ = written.insert(written.hasher().hash_one(key)));
-                    if Parts::of(dump).is_some() {
+                    // A restore replaces keys that clients use, so each must change in one step. Only an import tracks its keys.
+                    if self.written.is_some() && Parts::of(dump).is_some() {
                         large.push((key, dump.to_vec(), time));
                         continue;
                     }
