@@ -158,7 +158,7 @@ fn tarball(daemon: &Path, generated: &Path, place: &Path, version: &str) -> Resu
     ] {
         copy(&generated.join(from), to)?;
     }
-    for directory in ["docs", "conf", "conf/monitoring"] {
+    for directory in ["docs", "docs/reference", "conf", "conf/monitoring"] {
         for entry in fs::read_dir(root.join(directory))? {
             let path = entry?.path();
             if path.is_file() {
