@@ -1,5 +1,7 @@
 //! Copies keys and function libraries from a standalone datastore into the cluster, through the client port of one node.
 
+mod large;
+
 use std::collections::HashSet;
 use std::hash::BuildHasher as _;
 use std::time::{Duration, Instant};
@@ -10,6 +12,7 @@ use dynomite_log::Value;
 use dynomite_protocol::Database;
 use dynomite_protocol::resp::dump::{self, Format, Parts};
 use dynomite_replication::Conversation;
+use dynomite_ring::Partitioner;
 
 use crate::config::{Config, DatastoreTlsOptions};
 use crate::daemon::conversation::with_server;
@@ -104,6 +107,7 @@ fn read_values(source: &mut Conversation, keys: &[Key], expiry: &[u8]) -> anyhow
 /// The cluster as the receiver of keys.
 pub struct Target {
     cluster: Conversation,
+    partitioner: Partitioner,
     format: Option<Format>,
     batch_keys: usize,
     /// The source has PEXPIRETIME, as Redis 7.0 does. Otherwise a key lives longer by the time of its copy.
@@ -121,7 +125,16 @@ impl Target {
         // At `dc_one` the copy could outrun the other replicas.
         cluster.ask(&["DYNO_CONFIG:CONN_CONSISTENCY", "dc_quorum"]).context("the node refuses dc_quorum")?;
         let format = Format::of_hello(&cluster.send(&["HELLO"]).and_then(|()| cluster.receive_frame())?);
-        Ok(Target { cluster, format, batch_keys: 8, has_deadlines: None, written: None, reopen_source: None })
+        let partitioner = config.partitioner.clone();
+        Ok(Target {
+            cluster,
+            partitioner,
+            format,
+            batch_keys: 8,
+            has_deadlines: None,
+            written: None,
+            reopen_source: None,
+        })
     }
 
     /// Lets the next keys be those of this database.
@@ -210,8 +223,7 @@ impl Target {
             match (Value::of(&dump).text(), Value::of(&time).integer()) {
                 (Some(dump), Some(time @ (-1 | 1..))) => {
                     self.written.iter_mut().for_each(|written| _ = written.insert(written.hasher().hash_one(key)));
-                    // A restore replaces keys that clients use, so each must change in one step. Only an import tracks its keys.
-                    if self.written.is_some() && Parts::of(dump).is_some() {
+                    if Parts::of(dump).is_some() {
                         large.push((key, dump.to_vec(), time));
                         continue;
                     }
@@ -245,24 +257,9 @@ impl Target {
         }
         for (key, dump, time) in large {
             let expiry = (time > 0).then_some((if has_deadlines { "PEXPIREAT" } else { "PEXPIRE" }, time));
-            self.write_in_parts(key, &dump, expiry)
+            large::write(&mut self.cluster, &self.partitioner, (key, &dump), expiry)
                 .with_context(|| format!("the cluster does not take {}", shown(key)))?;
         }
         Ok(bytes)
-    }
-
-    /// The deadline comes last, because a later part would create an expired key again.
-    fn write_in_parts(&mut self, key: &[u8], dump: &[u8], expiry: Option<(&str, i64)>) -> anyhow::Result<()> {
-        let mut send = |words: &[&[u8]]| {
-            self.cluster.send(words)?;
-            receive(&mut self.cluster).map(drop)
-        };
-        let mut parts = Parts::of(dump).context("its dump has no parts")?;
-        send(&[b"UNLINK", key])?;
-        while !parts.is_at_end() {
-            let words = parts.next_command(key).context("its dump is damaged")?;
-            send(&words.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
-        }
-        expiry.map_or(Ok(()), |(command, time)| send(&[command.as_bytes(), key, time.to_string().as_bytes()]))
     }
 }

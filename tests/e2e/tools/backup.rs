@@ -182,3 +182,30 @@ fn a_backup_is_restored_after_its_text_files_have_changed_their_form() {
     edit("manifest.json", &|text| text.replace("murmur", "crc32"));
     assert!(run(&file, &restore, 1).contains("manifest.json is damaged"));
 }
+
+#[test]
+fn a_large_key_is_restored_whole_or_not_at_all() {
+    let Some(cluster) = start(Shape::log(1, 2, 2).line("write_consistency: dc_quorum"), true) else { return };
+    let (mut client, directory) = (cluster.client(0), tempfile::tempdir().unwrap());
+    for part in 0..101 {
+        client
+            .call(["SADD".to_owned(), "s".to_owned()].into_iter().chain((0..1000).map(|one| format!("{part}:{one}"))));
+    }
+    client.ask("PEXPIREAT s 4000000000123");
+    let (path, file) = (directory.path().display(), cluster.members[0].node.write_configuration());
+    run(&file, "admin check --wait", 0);
+    run(&file, &format!("backup {path}"), 0);
+    assert_eq!(client.ask("SET s newer"), Value::ok());
+    let limit = |bytes: &str| {
+        let setting = format!("CONFIG SET maxmemory {bytes}");
+        cluster.datastores().iter_mut().for_each(|datastore| assert_eq!(datastore.ask(&setting), Value::ok()));
+    };
+    limit("4mb");
+    assert!(run(&file, &format!("restore {path} --yes"), 1).contains("OOM"));
+    limit("0");
+    cluster.until_equal();
+    assert_eq!([client.ask("GET s"), client.ask("DBSIZE")], [Value::bulk("newer"), Value::Integer(1)]);
+    run(&file, &format!("restore {path} --yes"), 0);
+    let replies = ["SCARD s", "PEXPIRETIME s", "DBSIZE"].map(|line| client.ask(line));
+    assert_eq!(replies, [101_000, 4_000_000_000_123, 1].map(Value::Integer));
+}

@@ -27,6 +27,15 @@ impl<'a> Parts<'a> {
         Some(Parts { kind, left, rest })
     }
 
+    /// Returns the command that counts the elements of such a key, and the number of elements in the remaining parts.
+    pub fn remaining(&self) -> (&'static [u8], u64) {
+        match self.kind {
+            SET => (b"SCARD", self.left),
+            HASH => (b"HLEN", self.left),
+            _ => (b"ZCARD", self.left),
+        }
+    }
+
     pub fn is_at_end(&self) -> bool {
         self.left == 0
     }
