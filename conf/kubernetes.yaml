@@ -1,3 +1,5 @@
+# A demonstration. For production use the Helm chart in packaging/helm/dynomite: see docs/kubernetes.md.
+#
 # Three nodes in Kubernetes, each a rack with a full copy of the data, which find each other through a headless service. A pod
 # that comes back without data gets it from the others. Data that must survive the end of all three needs volumes for /data of
 # Redis (volumeClaimTemplates).

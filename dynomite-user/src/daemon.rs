@@ -10,6 +10,7 @@ mod command_counts;
 pub(crate) mod conversation;
 mod datastore_commands;
 mod datastore_name;
+pub(crate) mod departure;
 mod embedded_server;
 mod flow_budget;
 mod former_members;
@@ -17,7 +18,7 @@ mod guard;
 pub mod handover;
 mod healing;
 mod hot_keys;
-mod identity;
+pub(crate) mod identity;
 pub mod kernel;
 mod log;
 pub mod members;
@@ -118,6 +119,7 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
     let is_watched = options.is_watched && takeover.is_none();
 
     let mut seeds = seeds::find(&mut config, takeover.is_none())?;
+    departure::record(&config, false);
     let started = Instant::now();
     let parts = start::create_components(config, settings, options, &seeds, &mut takeover)?;
     // One thread is enough for signals, the stats port and periodic tasks, which must not block each other.

@@ -1,5 +1,5 @@
-//! The commands that work on a whole cluster: `init`, `backup`, `restore` and `import`. They are clients of the ports
-//! that nodes have anyway.
+//! The commands that work on a whole cluster: `init`, `backup`, `restore`, `import` and `pod`. They are clients of the
+//! ports that nodes have anyway.
 
 mod backup;
 mod copy;
@@ -8,6 +8,7 @@ mod init;
 mod loader;
 mod manifest;
 mod modules;
+mod pod;
 mod restore;
 mod snapshot;
 
@@ -32,6 +33,9 @@ pub enum Tool {
     /// Copy a standalone Redis into the cluster of -c, and follow its writes until Ctrl-C
     #[command(disable_help_flag = true)]
     Import(import::Args),
+    /// Run a step of the Helm chart in a pod
+    #[command(disable_help_flag = true, disable_help_subcommand = true)]
+    Pod(pod::Args),
 }
 
 impl Tool {
@@ -41,6 +45,7 @@ impl Tool {
             Tool::Init(args) => init::run(args),
             Tool::Backup(args) => backup::run(args, &node_config(file)?),
             Tool::Restore(args) => restore::run(args, &node_config(file)?),
+            Tool::Pod(args) => pod::run(args),
             Tool::Import(args) => import::run(args, &node_config(file)?),
         }
     }

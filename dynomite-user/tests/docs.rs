@@ -55,6 +55,9 @@ fn packages_and_images_have_this_version() {
         ("docs/install.md", "cd dynomite-"),
         ("docs/install.md", "dynomite:"),
         ("conf/kubernetes.yaml", "image: dynomite:"),
+        ("docs/kubernetes.md", "/dynomite:"),
+        ("packaging/helm/dynomite/Chart.yaml", "\nversion: "),
+        ("packaging/helm/dynomite/Chart.yaml", "appVersion: "),
         ("packaging/container/compose.yaml", "image: dynomite:"),
         ("packaging/container/Containerfile", "-t dynomite:"),
     ] {

@@ -41,6 +41,7 @@ const WAITING: &[&[&str]] = &[
     &["faults", "--sample"],
     &["faults", "--option", "replication=plain", "racing-writes", "no-fault"],
     &["upgrade"],
+    &["chart", "values", "short"],
     PACKAGES,
     KERNELS,
 ];

@@ -48,7 +48,7 @@ fn tool(name: &str, version: &str) -> Result<PathBuf> {
     let prefix = shell::target().join("tools").join(format!("{name}-{version}"));
     let program = shell::find(name).unwrap_or_else(|| prefix.join("bin").join(name));
     if !program.exists()
-        && let Err(error) = crate::setup::from_conda_forge(name, version, &prefix)
+        && let Err(error) = crate::setup::from_conda_forge(&[(name, version)], &prefix)
     {
         eprintln!("{error:#}");
     }

@@ -12,7 +12,7 @@ use crate::{build, children, setup, shell};
 pub struct Args {
     /// See `cargo xtask faults --help`; or `check FILE`, to check a saved history again
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-    rest: Vec<String>,
+    pub rest: Vec<String>,
 }
 
 impl Args {

@@ -4,6 +4,7 @@
 mod apps;
 mod bench;
 mod build;
+mod chart;
 mod children;
 mod ci;
 mod cluster;
@@ -60,6 +61,8 @@ enum Task {
     Faults(faults::Args),
     /// Upgrade a cluster from the previous release, node by node, under a checked load
     Upgrade(faults::Args),
+    /// Install the Helm chart on a real control plane, and change it under a checked load
+    Chart(faults::Args),
     /// Run the parsers on random input
     Fuzz(fuzz::Args),
     /// Regenerate the files that are generated from tables: conf/reference.yml and others
@@ -86,6 +89,7 @@ fn main() -> ExitCode {
         Task::Sim(args) => sim::run(args),
         Task::Faults(args) => faults::run(args),
         Task::Upgrade(args) => upgrade::run(args),
+        Task::Chart(args) => chart::run(args),
         Task::Fuzz(args) => fuzz::run(args),
         Task::Docs(args) => docs::run(args),
         Task::Bench(args) => bench::run(args),

@@ -15,7 +15,7 @@ pub struct Need {
     pub package: &'static str,
 }
 
-const fn need(program: &'static str, package: &'static str) -> Need {
+pub const fn need(program: &'static str, package: &'static str) -> Need {
     Need { program, package }
 }
 
@@ -120,18 +120,18 @@ pub fn bring_newer_datastores() {
 pub fn newer_datastore((package, version): (&str, &str)) -> Result<PathBuf> {
     let prefix = tools().join(package);
     if !prefix.join("bin").join(package).exists() {
-        from_conda_forge(package, version, &prefix)?;
+        from_conda_forge(&[(package, version)], &prefix)?;
     }
     Ok(prefix)
 }
 
-pub fn from_conda_forge(package: &str, version: &str, prefix: &Path) -> Result<()> {
+pub fn from_conda_forge(packages: &[(&str, &str)], prefix: &Path) -> Result<()> {
     if shell::find("micromamba").is_none() {
         anyhow::bail!("no micromamba on PATH");
     }
     let mut command = shell::program("micromamba");
     command.args(["create", "--quiet", "--yes", "--override-channels", "--channel=conda-forge", "--prefix"]);
-    shell::run(command.arg(prefix).arg(format!("{package}={version}")))
+    shell::run(command.arg(prefix).args(packages.iter().map(|(package, version)| format!("{package}={version}"))))
 }
 
 pub fn tools() -> PathBuf {

@@ -222,6 +222,7 @@ pub fn leave(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
         "force" => true,
         _ => return Err(AccessDenial::Argument),
     };
+    admin.service.iter().filter(|_| !is_forced).for_each(|service| service.await_clients());
     let left =
         admin.join.clone().map_or_else(|| Err("this node has no cluster".to_owned()), |join| join.leave(is_forced));
     left.map_err(AccessDenial::Impossible)?;

@@ -35,6 +35,8 @@ documents! {
         unconfirmed: Vec<String>,
         /// In how many of the last ten seconds a reply of the datastore has taken over 100 ms.
         datastore_slow_seconds: usize,
+        /// The node leaves its cluster when its clients have had drain_seconds to move.
+        awaits_clients: bool,
         sentinel_names: String,
         credentials: Credentials,
     }

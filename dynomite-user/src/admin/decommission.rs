@@ -8,15 +8,14 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use super::client;
 use super::memory::Step;
 use super::monitoring::shares;
 use super::rebalance::plan::RING;
 use super::rebalance::{self, Run};
 use super::status::{self, MemberRow};
-use super::{api, client};
 
 const POLL_PERIOD: Duration = Duration::from_millis(50);
-const ANSWER_TIME: Duration = Duration::from_secs(5);
 /// The members notice within this time that a node has stopped.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The last writes of a datacenter reach the others within this time, or show as a lag.
@@ -53,9 +52,7 @@ pub fn select<'a>(members: &[MemberRow], names: impl Iterator<Item = &'a str>) -
 /// Returns true if the node at this host or address runs, and has left its cluster.
 pub async fn has_left(name: &str, port: u16) -> bool {
     let Ok(node) = dynomite_base::address::advertised(name) else { return false };
-    let body = tokio::time::timeout(ANSWER_TIME, client::ask(&node.host, port, "/v1/server")).await;
-    let body = body.ok().and_then(|reply| reply.ok()?.good().ok()).unwrap_or_default();
-    serde_json::from_slice::<api::Server>(&body).is_ok_and(|server| server.state == "LEFT")
+    status::server(&node.host, port).await.is_some_and(|server| server.state == "LEFT")
 }
 
 /// Returns what the cluster loses if these members are removed without a handover. `None`: a majority of each key's replicas stays.

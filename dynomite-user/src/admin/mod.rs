@@ -102,6 +102,8 @@ pub trait Service: Send + Sync {
     fn certificates(&self) -> Vec<String>;
     /// Ends the process once clients had time to go to other nodes.
     fn drain(&self);
+    /// Gives the clients the same time before the node leaves its cluster.
+    fn await_clients(&self);
     /// Replaces the process by a new one without refusing a connection. The answer is the new one's id, or why there is none.
     fn restart(&self) -> oneshot::Receiver<Result<u32, String>>;
 }

@@ -205,7 +205,8 @@ impl<'a> Run<'a> {
             let job = jobs(members).find(|(_, job)| JOBS.contains(&&*job.name) && job.is_unfinished());
             // The log copies keys without a job.
             let copied = members.iter().filter_map(log_of).map(|log| log.keys_copied).sum::<u64>();
-            if std::mem::replace(&mut copied_before, copied) != copied {
+            let drains = members.iter().flat_map(|member| &member.report).any(|report| report.server.awaits_clients);
+            if std::mem::replace(&mut copied_before, copied) != copied || drains {
                 worked_at = Instant::now();
             }
             match (job, obstacle) {

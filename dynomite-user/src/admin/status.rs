@@ -41,11 +41,16 @@ pub async fn status(host: &str, port: u16, format: StatusFormat) -> Result<Strin
     })
 }
 
-/// Asks the stats port at this address, then that of every member. `counts_requests` takes a second.
-pub async fn survey(host: &str, port: u16, counts_requests: bool) -> Result<Vec<MemberRow>, String> {
+/// Returns the members that the node at this address knows, without their reports.
+pub async fn ring(host: &str, port: u16) -> Result<Vec<MemberRow>, String> {
     let described = get(host, port, "/cluster_describe").await.map_err(|why| format!("{host}:{port}: {why}"))?;
     let entries = get(host, port, SEEDS_PATH).await.unwrap_or_default();
-    let mut members = members::members(&described, &entries).ok_or_else(|| format!("{host}:{port} is not Dynomite"))?;
+    members::members(&described, &entries).ok_or_else(|| format!("{host}:{port} is not Dynomite"))
+}
+
+/// Asks the stats port at this address, then that of every member. `counts_requests` takes a second.
+pub async fn survey(host: &str, port: u16, counts_requests: bool) -> Result<Vec<MemberRow>, String> {
+    let mut members = ring(host, port).await?;
     for some in members.chunks_mut(AT_ONCE) {
         let mut asked = JoinSet::new();
         for (number, member) in some.iter().enumerate() {
@@ -78,7 +83,7 @@ async fn ask_newcomers(members: &mut [MemberRow], port: u16) {
             let host = address.rsplit_once(':')?.0;
             let ask = async {
                 let is_other = members::is_other_on_same_host(&get(host, port, SEEDS_PATH).await.ok()?, &address);
-                document::<api::Server>(host, port, "/v1/server").await.filter(|_| !is_other)
+                server(host, port).await.filter(|_| !is_other)
             };
             let server = tokio::time::timeout(DOWN_TIMEOUT, ask).await.ok()??;
             Some((address, server))
@@ -110,7 +115,7 @@ async fn report(host: &str, port: u16, address: &str, counts_requests: bool) -> 
     let requests_per_second = requests / SAMPLE.as_secs();
     let kernel_percent = second.by_kernel.map(|_| (by_kernel * 100 / requests.max(1)).min(100));
     let state = state.trim().trim_start_matches("State: ").to_owned();
-    let server = document(host, port, "/v1/server").await.unwrap_or_default();
+    let server = server(host, port).await.unwrap_or_default();
     let ring = document(host, port, "/v1/ring").await.unwrap_or_default();
     let datastore = document(host, port, "/v1/datastore").await;
     let jobs = document(host, port, "/v1/jobs").await.unwrap_or_default();
@@ -132,8 +137,13 @@ async fn report(host: &str, port: u16, address: &str, counts_requests: bool) -> 
     })
 }
 
+/// `None`: no node answers at this address, or it is a C node.
+pub async fn server(host: &str, port: u16) -> Option<api::Server> {
+    document(host, port, "/v1/server").await
+}
+
 /// `None`: the node does not have it, as earlier releases and C nodes.
-async fn document<T: serde::de::DeserializeOwned>(host: &str, port: u16, path: &str) -> Option<T> {
+pub async fn document<T: serde::de::DeserializeOwned>(host: &str, port: u16, path: &str) -> Option<T> {
     serde_json::from_str(&get(host, port, path).await.ok()?).ok()
 }
 

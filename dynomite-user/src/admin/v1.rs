@@ -1,19 +1,20 @@
 //! The handlers of the paths below `/v1`.
 //! Owns: their JSON. Every parameter was checked by the table. Knows nothing of: HTTP.
 
+mod members;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use dynomite_base::stats::render;
 use dynomite_base::{Stat, epoch_millis};
-use dynomite_cluster::seeds::list;
-use dynomite_replication::MemberJobs;
-use dynomite_replication::commands::CleanupScope;
 use dynomite_ring::{ConsistencyLevel, Node, NodeState, PeerId, Release, Topology};
 use dynomite_state::{Difference, Job, JobKind, JobPhase, JobProgress, PeerVerb, Switches};
 use serde_json::{Map, Value, json};
 
+use self::members::members;
+pub use self::members::{clean_up, introduce, leave, readmit, relocate, remove, replace};
 use super::actions::{find_peers, number};
 use super::request::HttpRequest;
 use super::routes::{AccessDenial, Awaited, Handled, HttpReply, JSON};
@@ -53,6 +54,7 @@ pub fn server(admin: &Admin, _: &HttpRequest) -> Handled {
         certificates: admin.service.iter().flat_map(|service| service.certificates()).collect(),
         unconfirmed: admin.ring.iter().flat_map(|ring| ring.unconfirmed()).collect(),
         datastore_slow_seconds: admin.vitals.recent_slow_seconds(),
+        awaits_clients: admin.control.node.awaits_clients(),
         sentinel_names: sentinel_names(admin),
         credentials: admin.service.as_ref().map(|service| service.credentials()).unwrap_or_default(),
     })
@@ -440,66 +442,4 @@ fn begin_repair(admin: &Admin, name: &'static str, repair: ComparisonJob) -> Han
         .jobs
         .begin(JobKind::Compare, name, epoch_millis(), progress(admin), || heal.repair(repair));
     done(api::JobStarted { started: true, job: job.map_err(AccessDenial::Impossible)? })
-}
-
-fn members(admin: &Admin) -> Result<Arc<MemberJobs>, AccessDenial> {
-    admin.join.clone().ok_or_else(|| AccessDenial::Impossible("this node has no cluster".to_owned()))
-}
-
-pub fn replace(admin: &Admin, request: &HttpRequest) -> Handled {
-    members(admin)?.replace(required(request, "node")?).map_err(AccessDenial::Impossible)?;
-    moved(admin)
-}
-
-pub fn remove(admin: &Admin, request: &HttpRequest) -> Handled {
-    let names = required(request, "node")?;
-    if admin.ring.as_ref().is_none_or(|ring| !ring.remove_former(names)) {
-        members(admin)?.remove(names).map_err(AccessDenial::Impossible)?;
-    }
-    done(json!({ "removed": true, "next": "remove it from dyn_seeds, or run `dynomite init DIRECTORY --remove HOST`" }))
-}
-
-pub fn introduce(admin: &Admin, request: &HttpRequest) -> Handled {
-    let ring = admin.ring.as_ref().ok_or_else(|| AccessDenial::Impossible("this node has no ring".to_owned()))?;
-    let list = list::parse(required(request, "node")?.as_bytes()).map_err(|_| AccessDenial::Argument)?;
-    let ([seed], []) = (&list.seeds[..], &list.refused[..]) else { return Err(AccessDenial::Argument) };
-    ring.introduce(seed).map_err(AccessDenial::Impossible)?;
-    done(json!({ "introduced": true, "next": "start that node within five minutes" }))
-}
-
-pub fn readmit(admin: Arc<Admin>, _: HttpRequest) -> Awaited {
-    Box::pin(async move {
-        let ring = admin.ring.clone().ok_or_else(|| AccessDenial::Impossible("this node has no ring".to_owned()))?;
-        let lifted = tokio::task::spawn_blocking(move || ring.readmit()).await;
-        lifted.unwrap_or_else(|error| Err(error.to_string())).map_err(AccessDenial::Impossible)?;
-        done(json!({ "readmitted": true, "next": "run `dynomite admin check --wait`" }))
-    })
-}
-
-pub fn relocate(admin: &Admin, request: &HttpRequest) -> Handled {
-    members(admin)?.relocate(required(request, "tokens")?).map_err(AccessDenial::Impossible)?;
-    moved(admin)
-}
-
-fn moved(admin: &Admin) -> Handled {
-    let next = match admin.control.members.verifier.profile().has_directory {
-        true if admin.control.replication.mode.has_log() => "run `dynomite admin check --wait`",
-        true => "run `dynomite admin check --wait`, and then `cleanup` on each node of this rack",
-        false => "this node has no state_directory, so write its new tokens into its `tokens` and into every dyn_seeds",
-    };
-    done(json!({ "started": true, "next": next }))
-}
-
-pub fn clean_up(admin: &Admin, request: &HttpRequest) -> Handled {
-    let is_forced = request.parameter("mode").is_some_and(|mode| mode.eq_ignore_ascii_case("force"));
-    let scope = if is_forced { CleanupScope::All } else { CleanupScope::Copies };
-    let job = members(admin)?.clean_up(scope).map_err(AccessDenial::Impossible)?;
-    done(api::JobStarted { started: true, job })
-}
-
-pub fn leave(admin: &Admin, request: &HttpRequest) -> Handled {
-    actions::leave(admin, &required(request, "when")?.to_ascii_lowercase())?;
-    done(
-        json!({ "started": true, "state": admin.control.node.state().name(), "next": "stop this node when its state is LEFT" }),
-    )
 }

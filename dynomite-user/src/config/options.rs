@@ -74,7 +74,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "/metrics also has the names and labels of release 091a0e6. Set it to false unless a query needs them.",
                 |config, value| config.legacy_metrics = value.flag();
             "drain_seconds" Count(0, 3600), Is("0"), live drain_time,
-                "How long a node serves on after it was asked to stop. /readyz answers 503 meanwhile, so that load balancers send clients elsewhere.",
+                "How long a node serves on after it was asked to stop or to leave. /readyz answers 503 meanwhile, so that load balancers send clients elsewhere.",
                 |config, value| config.drain_time = Duration::from_secs(value.number());
             "handover_seconds" Count(0, 86_400), Is("300"), live handover_time,
                 "After dynomite admin restart: how long the old process serves the clients that it has. New ones are the new process'.",

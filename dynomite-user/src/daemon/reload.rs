@@ -219,6 +219,10 @@ impl Service for Reloader {
         let _ = self.orders.try_send(ProcessRequest::Drain);
     }
 
+    fn await_clients(&self) {
+        super::departure::await_clients(&self.config(), self.control.clone(), self.workers.clone());
+    }
+
     fn restart(&self) -> oneshot::Receiver<Result<u32, String>> {
         let (answer, receiver) = oneshot::channel();
         // If it cannot be sent, the answer is that nothing comes.

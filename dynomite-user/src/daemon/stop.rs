@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dynomite_base::always;
 use dynomite_replication::healing::missed::pass_on;
+use dynomite_ring::NodeState;
 use tokio::runtime::Runtime;
 
 use super::handover::replaced::Replaced;
@@ -14,7 +15,7 @@ use super::operators::StatsPort;
 use super::process::{ExitCause, Process};
 use super::start::RunningNode;
 use super::workers::Workers;
-use super::{Components, Ended};
+use super::{Components, Ended, departure};
 
 /// Stopping takes as long as the slowest request may take, plus this time.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -59,6 +60,9 @@ pub fn serve_and_drain(
             .ok()
     });
     let is_drained = runtime.block_on(drain(parts, workers, &mut process));
+    if parts.control.node.state() == NodeState::Left {
+        departure::record(&parts.config, true);
+    }
     log.into_iter().for_each(LogThread::stop);
     if is_drained
         && replaced.is_none()

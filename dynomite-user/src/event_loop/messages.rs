@@ -37,6 +37,8 @@ pub enum ControlMessage {
     Answer(PendingConfirmation),
     /// Take no more clients, finish what is asked, then stop; at the latest after this long.
     Drain(Duration),
+    /// Close the clients that wait for nothing, and take no further request of the others.
+    DismissClients,
     /// The node's state has changed: what waited for that goes on.
     State,
     /// Close the clients with these numbers that belong to this worker.
@@ -141,6 +143,7 @@ pub(super) impl Worker {
                 }
                 Ok(ControlMessage::Answer(unconfirmed)) => drop(unconfirmed),
                 Ok(ControlMessage::Accept) => self.open_to_clients(),
+                Ok(ControlMessage::DismissClients) => self.dismiss_clients(),
                 Ok(ControlMessage::State) => self.on_state(),
                 Ok(ControlMessage::Close(ids)) => self.close_clients(&ids),
                 Ok(ControlMessage::Peer { verb, name }) => {

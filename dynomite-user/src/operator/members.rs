@@ -7,7 +7,7 @@ use std::time::Duration;
 use dynomite_user::admin::decommission::{self, Leavers};
 use dynomite_user::admin::memory::{self, Step};
 use dynomite_user::admin::status::{self, MemberRow};
-use dynomite_user::admin::{api, client, rebalance};
+use dynomite_user::admin::{api, rebalance};
 
 use super::{Flags, MISUSED, REFUSED, Target, UNREACHED, fail};
 
@@ -74,16 +74,14 @@ pub async fn examine_departure(words: &[String], flags: Flags, (host, port, _): 
 pub async fn until_left(flags: Flags, (host, port, _): Target<'_>) -> ExitCode {
     const PERIOD: Duration = Duration::from_millis(100);
     let state = async || {
-        let server: api::Server =
-            serde_json::from_slice(&client::ask(host, port, "/v1/server").await?.good()?).unwrap_or_default();
-        let jobs: Vec<api::Job> =
-            serde_json::from_slice(&client::ask(host, port, "/v1/jobs").await?.good()?).unwrap_or_default();
-        Ok::<_, String>((server.state, jobs.iter().any(api::Job::is_unfinished)))
+        let state = status::server(host, port).await?.state;
+        let jobs: Vec<api::Job> = status::document(host, port, "/v1/jobs").await?;
+        Some((state, jobs.iter().any(api::Job::is_unfinished)))
     };
     // In the only rack a job leaves, and the state is LEAVING only while that runs.
     let mut was_idle = false;
     loop {
-        match state().await {
+        match state().await.ok_or_else(|| format!("{host}:{port} no longer answers")) {
             Err(why) => return fail(UNREACHED, &why),
             Ok((state, _)) if state == "LEFT" => {
                 say(flags, "The node has left. Stop it, and disable its service.");

@@ -15,10 +15,10 @@ use crate::private_files;
 pub struct Args {
     /// A new or empty directory
     #[arg(value_name = "DIRECTORY")]
-    directory: PathBuf,
+    pub(super) directory: PathBuf,
     /// The rack of this datacenter that is saved [default: that of the node of -c]
     #[arg(long)]
-    rack: Option<String>,
+    pub(super) rack: Option<String>,
 }
 
 pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {

@@ -2,7 +2,7 @@
 //! edits stay. `plan` has the nodes, `secrets` the password and the certificates, and `edit` changes options.
 
 mod edit;
-mod plan;
+pub(super) mod plan;
 mod report;
 mod secrets;
 mod tokens;
@@ -237,7 +237,7 @@ fn random_hex<const BYTES: usize>() -> io::Result<String> {
     Ok(hex(&bytes))
 }
 
-fn joined(problems: Vec<config::Problem>) -> anyhow::Error {
+pub(super) fn joined(problems: Vec<config::Problem>) -> anyhow::Error {
     anyhow::Error::msg(problems.into_iter().map(|problem| problem.text).collect::<Vec<_>>().join("; "))
 }
 
@@ -264,7 +264,7 @@ fn node_files(
 }
 
 /// Replaces a file at once, because a running node may read it. Only its owner may read a new file. An empty text deletes the file.
-fn write(path: &Path, text: &str) -> io::Result<()> {
+pub(super) fn write(path: &Path, text: &str) -> io::Result<()> {
     if text.is_empty() {
         return fs::remove_file(path);
     }

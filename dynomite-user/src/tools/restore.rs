@@ -22,16 +22,16 @@ use crate::progress::Progress;
 pub struct Args {
     /// A directory that `dynomite backup` has written
     #[arg(value_name = "DIRECTORY")]
-    directory: PathBuf,
+    pub(super) directory: PathBuf,
     /// Do not ask before keys are overwritten
     #[arg(long)]
-    yes: bool,
+    pub(super) yes: bool,
     /// The program that reads the RDB files [default: redis-server or valkey-server]
     #[arg(long, value_name = "PROGRAM")]
-    server: Option<PathBuf>,
+    pub(super) server: Option<PathBuf>,
     /// A module that this program needs for the backup's types [default: those of this node's datastore]
     #[arg(long, value_name = "FILE")]
-    module: Vec<PathBuf>,
+    pub(super) module: Vec<PathBuf>,
 }
 
 pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {

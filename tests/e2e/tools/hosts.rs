@@ -246,3 +246,25 @@ fn a_range_goes_to_no_datastore_without_room_for_it() {
     assert!(run(&file, &line, 1).contains(&format!("nothing was changed: the datastore of {}:8101", hosts[4].0)));
     run(&file, &format!("{line} --force"), 0);
 }
+
+#[test]
+fn a_node_that_leaves_drains_its_clients_first() {
+    let root = tempfile::tempdir().unwrap();
+    let mut site = Site::new(root.path().join("c"));
+    let hosts = site.init(2);
+    let Some(()) = site.start(&hosts) else { return };
+    let (file, mut client) = (site.file(hosts[5]), site.client(hosts[5]));
+    run(&file, "admin check --wait", 0);
+    run(&file, "admin config drain_seconds 2", 0);
+    let began = std::time::Instant::now();
+    run(&file, "admin leave now", 0);
+    run(&file, "admin readyz", 1);
+    let mut count = 0;
+    while let Ok(reply) = client.try_send(b"INCR k\r\n").and_then(|()| client.try_reply()) {
+        count += 1;
+        assert_eq!(reply, Value::Integer(count));
+    }
+    assert!(began.elapsed() >= Duration::from_secs(2));
+    until("it has left", || ring(&site, hosts[0]).len() == 5);
+    assert_eq!(site.client(hosts[0]).ask("INCR k"), Value::Integer(count + 1));
+}

@@ -11,6 +11,7 @@ pub struct Lifecycle {
     changes: Changes,
     state: AtomicU8,
     stopping: AtomicBool,
+    awaits_clients: AtomicBool,
     draining: AtomicBool,
     replaced: AtomicBool,
     /// Processes that this one has replaced.
@@ -23,6 +24,7 @@ impl Lifecycle {
             changes,
             state: AtomicU8::new(state as u8),
             stopping: AtomicBool::new(false),
+            awaits_clients: AtomicBool::new(false),
             draining: AtomicBool::new(false),
             replaced: AtomicBool::new(false),
             predecessors: PredecessorsSlot::default(),
@@ -59,6 +61,15 @@ impl Lifecycle {
 
     pub fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Relaxed)
+    }
+
+    /// A node that leaves its cluster stays a member while its clients move to other nodes.
+    pub fn set_awaits_clients(&self, awaits: bool) {
+        self.awaits_clients.store(awaits, Ordering::Relaxed);
+    }
+
+    pub fn awaits_clients(&self) -> bool {
+        self.awaits_clients.load(Ordering::Relaxed)
     }
 
     /// Asks every component to stop. Further calls have no effect.

@@ -1,4 +1,4 @@
-//! TLS to the datastore.
+//! TLS to the datastore, or to another server with a CA and a name.
 
 use std::sync::Arc;
 
@@ -22,11 +22,17 @@ impl DatastoreTls {
             .map_err(|_| format!("'{name}' is neither a DNS name nor an address: set server_name"))?;
         Ok(DatastoreTls { client: Reloadable::new(files, client)?, name })
     }
+
+    /// Returns the settings of a connection, and the server's name.
+    pub fn settings(&self) -> (Arc<ClientConfig>, ServerName<'static>) {
+        (self.client.get().config.clone(), self.name.clone())
+    }
 }
 
 impl Connector for DatastoreTls {
     fn connect(&self) -> Result<ClientConnection, rustls::Error> {
-        ClientConnection::new(self.client.get().config.clone(), self.name.clone())
+        let (config, name) = self.settings();
+        ClientConnection::new(config, name)
     }
 }
 

@@ -92,7 +92,7 @@ appendonly no
 const OWN_OPTIONS: [&str; 8] =
     ["cluster_name", "datacenter", "rack", "tokens", "dyn_listen", "dyn_seeds", "dyn_seed_provider", "dyn_seed_file"];
 /// The options that decide where a key is.
-const FIXED_OPTIONS: [&str; 5] = ["hash", "hash_tag", "hash_prefixes", "data_store", "database"];
+pub const FIXED_OPTIONS: [&str; 5] = ["hash", "hash_tag", "hash_prefixes", "data_store", "database"];
 const PEER_PORT: u16 = 8101;
 pub const STATS_PORT: u16 = 22222;
 
@@ -144,7 +144,7 @@ impl PlannedNode {
         with_brackets(&self.host)
     }
 
-    fn token_list(&self) -> String {
+    pub fn token_list(&self) -> String {
         self.tokens.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
     }
 }

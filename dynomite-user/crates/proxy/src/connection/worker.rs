@@ -18,7 +18,8 @@ use super::perform::{self, Io};
 use super::transport::{PollToken, Readiness};
 use super::unproven::Unproven;
 use crate::connection::client::WorkList;
-use crate::coordinator::{Coordinator, Effects as _};
+use crate::connection::peer_server::Role;
+use crate::coordinator::{ClientId, Coordinator, Effects as _};
 use handshakes::Handshakes;
 pub use host::Host;
 pub use settings::WorkerSettings;
@@ -236,6 +237,23 @@ impl<H: Host> Worker<H> {
             client.state.ignore_input();
         }
         (0..self.io.clients.capacity()).for_each(|index| self.end_blocked(index));
+    }
+
+    /// Reads no more requests of the present clients, and closes those that have all their replies. A later call closes the others.
+    pub fn dismiss_clients(&mut self) {
+        for index in 0..self.io.clients.capacity() {
+            let id = ClientId(index as u32);
+            let Some(client) = self.io.clients.get_mut(index).filter(|client| matches!(client.role, Role::Client))
+            else {
+                continue;
+            };
+            client.state.ignore_input();
+            if self.coordinator.is_blocked(id) {
+                self.coordinator.unblock_logged(id);
+            } else if self.coordinator.outstanding(id) == 0 {
+                self.io.close(id);
+            }
+        }
     }
 
     /// To be called before clients get their replies.

@@ -77,6 +77,9 @@ fn has_last_copy(cluster: &dyn ClusterEnvironment) -> bool {
 
 /// Returns why this node is still needed.
 fn obstacle(cluster: &dyn ClusterEnvironment) -> Option<String> {
+    if cluster.shared().node.awaits_clients() {
+        return Some("its clients have drain_seconds to move to other nodes".to_owned());
+    }
     let topology = cluster.topology();
     // `None`: it is down or in STANDBY.
     let state = |node: &Node| {

@@ -1,0 +1,163 @@
+//! The hook that Helm runs before and after an upgrade or a rollback. Both runs are one Job, so a new run replaces one that Helm has
+//! stopped waiting for. The StatefulSets show which run it is. The hook keeps no state, and goes on where any earlier run has ended.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Error, bail, ensure};
+
+use super::kubernetes::Api;
+use super::release::{Layout, Release};
+use super::rollout::{Situation, Step};
+use crate::admin::client::Operator;
+use crate::admin::decommission::{self, Leavers};
+use crate::admin::memory;
+use crate::admin::rebalance::{self, Run};
+use crate::admin::status::{self, MemberRow};
+use crate::daemon::operator_of;
+use crate::tools::init::plan::STATS_PORT;
+use crate::tools::say;
+
+const POLL_PERIOD: Duration = Duration::from_secs(1);
+/// The hook fails if no pod has changed and no key was copied for so long. A new machine and a large datastore take minutes.
+const PATIENCE: Duration = Duration::from_secs(1800);
+
+pub async fn run(release: &Release, revision: &str, maxmemory: u64) -> anyhow::Result<()> {
+    let layout = &release.layout;
+    let operator = operator_of(&release.load_with_secrets(&release.any_node()?)?).map_err(Error::msg)?;
+    let api = Api::of_pod(&layout.name)?;
+    let sets = api.stateful_sets().await?;
+    let applied = sets.iter().filter(|set| set.revision == revision && set.replicas == layout.nodes_per_rack);
+    match applied.count() == layout.racks.len() {
+        true => {
+            after(layout, &api, &operator).await.context("the upgrade has stopped, and goes on when it is repeated")
+        }
+        false => before(release, &api, &operator, maxmemory).await.context("the upgrade has changed no object"),
+    }
+}
+
+/// Refuses an upgrade that would harm the cluster, and moves the keys off the pods that it deletes. An upgrade that deletes no member
+/// needs no healthy cluster, because it may be the repair.
+async fn before(release: &Release, api: &Api, operator: &Operator, maxmemory: u64) -> anyhow::Result<()> {
+    let layout = &release.layout;
+    let Some((host, members)) = layout.survey().await else {
+        let is_any_ready = api.pods().await?.iter().any(|pod| pod.is_ready);
+        ensure!(
+            !is_any_ready,
+            "pods are ready, but none answers below {}: check clusterDomain and the network",
+            layout.domain
+        );
+        say!("No node runs, so the upgrade is not checked against the cluster.");
+        return Ok(());
+    };
+    release.check_against(&host, &["datacenter"]).await?;
+    let mut members = with_limit(layout, members, maxmemory)?;
+    let mut run = Run::new(&host, STATS_PORT, operator);
+    // A pod may finish its join meanwhile.
+    while members.iter().any(|member| layout.drops(member)) {
+        let healthy = run.begin().await.map_err(Error::msg).context("only a healthy cluster can shrink")?;
+        members = with_limit(layout, healthy, maxmemory)?;
+        // The other racks have all keys of a rack that is dropped, so its members are removed when its pods have ended.
+        let leaves = |member: &&MemberRow| layout.drops(member) && layout.racks.contains(&member.rack);
+        let leavers: Leavers = members.iter().filter(leaves).map(MemberRow::address).collect();
+        if leavers.is_empty() {
+            break;
+        }
+        take_out(&mut run, &members, &leavers).await?;
+    }
+    say!("The cluster is ready for the upgrade.");
+    Ok(())
+}
+
+/// Gives the release's datastores the lower one of their present and their next `maxmemory`.
+fn with_limit(layout: &Layout, mut members: Vec<MemberRow>, maxmemory: u64) -> anyhow::Result<Vec<MemberRow>> {
+    for member in members.iter_mut().filter(|member| member.datacenter == layout.datacenter) {
+        let datastore = member.report.as_mut().and_then(|report| report.datastore.as_mut());
+        let Some(datastore) = datastore.filter(|datastore| maxmemory < datastore.memory_bytes_max) else { continue };
+        ensure!(
+            datastore.evicts || datastore.memory_bytes <= maxmemory,
+            "the datastore of {} uses {}, and its maxmemory would be {}: add nodes in an upgrade of its own first",
+            member.host,
+            status::bytes(datastore.memory_bytes),
+            status::bytes(maxmemory)
+        );
+        datastore.memory_bytes_max = maxmemory;
+    }
+    Ok(members)
+}
+
+fn check_memory(members: &[MemberRow], steps: &[memory::Step]) -> anyhow::Result<()> {
+    memory::shortage(members, steps)
+        .map_or(Ok(()), |why| bail!("{why}: give the datastores more memory in an upgrade of its own first"))
+}
+
+async fn take_out(run: &mut Run<'_>, members: &[MemberRow], leavers: &Leavers) -> anyhow::Result<()> {
+    check_memory(members, &decommission::steps(members, leavers))?;
+    run.decommission(members, leavers, |line| say!("{line}")).await.map_err(Error::msg)
+}
+
+async fn after(layout: &Layout, api: &Api, operator: &Operator) -> anyhow::Result<()> {
+    let (mut progress, mut progress_at, mut last_line) = (Default::default(), Instant::now(), String::new());
+    loop {
+        let (host, members) = layout.survey().await.unwrap_or_default();
+        let mut run = Run::new(&host, STATS_PORT, operator);
+        let situation = observe(layout, api, members.clone()).await;
+        if let Ok(Situation { pods, .. }) = &situation {
+            let logs = members.iter().filter_map(|member| member.report.as_ref()?.figures.log.as_ref());
+            let uids: Vec<String> = pods.iter().map(|pod| pod.uid.clone()).collect();
+            let now = (uids, members.len(), logs.map(|log| log.keys_copied).sum::<u64>());
+            if now != progress {
+                (progress, progress_at) = (now, Instant::now());
+            }
+        }
+        let step = situation.as_ref().map_or_else(|why| Step::Wait(format!("{why:#}")), |it| it.next_step(layout));
+        let done = match step {
+            Step::Wait(why) => Err(Error::msg(why)),
+            Step::Replace(pod) => {
+                api.delete(pod).await.map(|()| format!("Pod {} does not work, and is replaced.", pod.name))
+            }
+            Step::Evict(pod) => api.evict(pod).await.map(|()| format!("Pod {} restarts.", pod.name)),
+            Step::Remove(dropped) => {
+                let names = Vec::from_iter(dropped.clone()).join(", ");
+                ensure!(
+                    decommission::risk_of_removal(&members, &dropped).is_none(),
+                    "{names} have ended before they had handed over their keys: give nodesPerRack its former value, which \
+                     brings them back with their volumes, and then lower it with Helm's hooks"
+                );
+                take_out(&mut run, &members, &dropped).await.map(|()| "The dropped members are removed.".to_owned())
+            }
+            Step::Finish => return finish(&mut run, members).await,
+        };
+        let line = done.unwrap_or_else(|why| format!("Waiting: {why:#}")).trim_end().to_owned();
+        ensure!(
+            progress_at.elapsed() < PATIENCE,
+            "nothing has changed for {}. {line}",
+            status::duration(PATIENCE.as_secs())
+        );
+        if line != last_line {
+            say!("{line}");
+            last_line = line;
+        }
+        tokio::time::sleep(POLL_PERIOD).await;
+    }
+}
+
+async fn observe(layout: &Layout, api: &Api, members: Vec<MemberRow>) -> anyhow::Result<Situation> {
+    let (sets, pods) = (api.stateful_sets().await?, api.pods().await?);
+    let mut asked = tokio::task::JoinSet::new();
+    for pod in pods.iter().filter(|pod| !pod.is_ready) {
+        let (name, host) = (pod.name.clone(), layout.host(&pod.name));
+        asked.spawn(async move { Some((name, status::server(&host, STATS_PORT).await?)) });
+    }
+    Ok(Situation { sets, pods, members, unready: asked.join_all().await.into_iter().flatten().collect() })
+}
+
+async fn finish(run: &mut Run<'_>, members: Vec<MemberRow>) -> anyhow::Result<()> {
+    let moves = rebalance::plan(&members).moves;
+    if !moves.is_empty() {
+        check_memory(&members, &rebalance::steps(&moves))?;
+        let members = run.begin().await.map_err(Error::msg)?;
+        run.apply(members, |line| say!("{line}")).await.map_err(Error::msg)?;
+    }
+    say!("All pods are current, and the cluster is balanced.");
+    Ok(())
+}
