@@ -317,7 +317,7 @@ impl Membership {
     fn on_leaving_announced(&mut self, announced: Announcement, now: u64, observed: &impl Observed) {
         let PeerRecord { stamp, .. } = record_of(&announced, now);
         let node = announced.node;
-        let known = self.topology.find(&node.host, node.port);
+        let known = self.at_address(&node);
         if let Some(id) = known {
             let is_believed = announced.is_own || !observed.is_up(&node);
             if id == PeerId::SELF || !is_believed || stamp <= self.record(id).stamp {
@@ -343,8 +343,8 @@ impl Membership {
     /// Adds all nodes at once that have neither the place nor the address of a member. One by one, this would take long in a large
     /// cluster. Returns the other announcements.
     fn add_unknown(&mut self, announcements: Vec<Announcement>, now: u64) -> Vec<Announcement> {
-        let addresses: HashSet<(&str, u16)> =
-            self.topology.nodes().map(|(_, node)| (node.host.as_str(), node.port)).collect();
+        let mut addresses = HashSet::from([(self.advertised.0.as_str(), self.advertised.1)]);
+        addresses.extend(self.topology.nodes().map(|(_, node)| (node.host.as_str(), node.port)));
         let (mut unknown, mut known): (Vec<_>, Vec<_>) =
             announcements.into_iter().partition(|Announcement { node, .. }| {
                 self.holder(node).is_none()
@@ -381,7 +381,7 @@ impl Membership {
         let (stamp, Announcement { mut node, is_complete, state, is_own, .. }) = (record.stamp, announced);
         let holder = self.holder(&node).and_then(|id| Some((id, self.topology.node(id)?, self.record(id))));
         let Some((id, known, before)) = holder else {
-            let moved = self.topology.find(&node.host, node.port);
+            let moved = self.at_address(&node);
             let known = moved.filter(|id| *id != PeerId::SELF).and_then(|id| self.topology.node(id));
             // A node that has moved to another place is still remembered at the old one by others.
             return match (moved.map(|id| self.record(id).stamp), known) {
@@ -428,7 +428,7 @@ impl Membership {
             return Ok(ClaimResult::Yes);
         }
         let holder = self.holder(node);
-        let at_address = self.topology.find(&node.host, node.port);
+        let at_address = self.at_address(node);
         if at_address == Some(PeerId::SELF) {
             return Err(ClaimRefusal::Own { address: address(node) });
         }

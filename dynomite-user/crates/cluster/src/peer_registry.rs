@@ -173,7 +173,13 @@ impl PeerDirectory for PeerRegistry {
         let mut peers = lock(&self.peers);
         let create = || {
             let settled = self.settled.clone();
-            Arc::new(PeerStatus::new(node, move || settled.notify_one()))
+            let peer_status = PeerStatus::new(node, move || settled.notify_one());
+            // The name of a node that joins was looked up before, and its next lookup may be half a minute away.
+            if let Some(known) = self.resolver.addresses(&node.host).first() {
+                *lock(&peer_status.address) = Some(SocketAddr::new(*known, node.port));
+                peer_status.is_wanted.store(false, Ordering::Relaxed);
+            }
+            Arc::new(peer_status)
         };
         let peer_status = peers.entry((node.host.clone(), node.port)).or_insert_with(create);
         // The node at this address may have another place than before.
@@ -301,6 +307,15 @@ pub(super) mod tests {
         check(&[], "10.0.0.1");
         check(&["10.0.0.1", "10.0.0.2"], "10.0.0.2");
         check(&["10.0.0.3"], "10.0.0.3");
+    }
+
+    #[test]
+    fn a_new_peer_has_the_address_that_its_name_had_before() {
+        let resolver = Arc::<Resolver>::default();
+        resolver.follow("one");
+        resolver.found("one", &["10.0.0.1".parse().unwrap()]);
+        let named = PeerRegistry::new(&resolver, Stats::alone()).status_of(&node("one"));
+        assert_eq!(*lock(&named.address), "10.0.0.1:8101".parse().ok());
     }
 
     #[test]

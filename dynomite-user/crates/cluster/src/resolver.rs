@@ -131,7 +131,7 @@ impl Resolver {
         }
     }
 
-    fn found(&self, host: &str, addresses: &[IpAddr]) {
+    pub(crate) fn found(&self, host: &str, addresses: &[IpAddr]) {
         let is_changed = {
             let mut names = lock(&self.names);
             let Some(name) = names.get_mut(host) else { return };

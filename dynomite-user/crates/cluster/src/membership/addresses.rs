@@ -9,6 +9,12 @@ use dynomite_ring::{Node, NodeState, PeerId, Topology, TopologyError};
 use super::{Announcement, Membership, Observed, is_in_rack_of, is_same_address, shares_place};
 
 impl Membership {
+    /// Returns the member at a node's address. The ring has this node at `dyn_listen`, and other nodes know its advertised address.
+    pub(super) fn at_address(&self, node: &Node) -> Option<PeerId> {
+        let is_own = (&node.host, node.port) == (&self.advertised.0, self.advertised.1);
+        self.topology.find(&node.host, node.port).or(is_own.then_some(PeerId::SELF))
+    }
+
     /// This node has a state directory, and has saved nothing there for its place. So its tokens are more likely a
     /// mistake than its address is, and the only rack has no replica that could make up for that.
     pub fn doubt_own_place(&mut self) {

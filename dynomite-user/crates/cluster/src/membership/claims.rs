@@ -244,7 +244,7 @@ impl Membership {
         let holder = self.holder(node).and_then(|id| self.topology.node(id));
         holder.is_none_or(|known| !is_same_address(known, node, observed) && !observed.is_up(known))
             && !shares_place(self.topology.own(), node)
-            && self.topology.find(&node.host, node.port).is_none()
+            && self.at_address(node).is_none()
     }
 
     /// Returns true for a new node that waits for keys which only its neighbours have. The range is theirs until it has them (`replication::range_transfer`).

@@ -287,3 +287,16 @@ fn a_removal_prevails_over_a_stamp_from_a_clock_that_was_ahead() {
         assert_eq!(entries.iter().find(|entry| entry.state == NodeState::Left).unwrap().stamp, expected);
     }
 }
+
+#[test]
+fn a_node_with_an_advertised_name_does_not_take_its_former_place_for_a_peer() {
+    let mut membership = Membership::new(Arc::new(sketch("a/r:1 a/s:1")), ("own".to_owned(), 8101));
+    membership.decide(OperatorDecision::Move(vec![Token(7)]), 100, &Up(&[])).unwrap();
+    for witness in seeds("127.0.0.2=a/s:1 x=a/t:1") {
+        let (node, state) = (seeds("own=a/r:1").remove(0), NodeState::Normal);
+        let former = Announcement { node, is_complete: true, state, stamp: 99, is_own: false, release: None };
+        assert_eq!(membership.on_table(&witness, vec![former], 100, &Up(&[])).len(), 0);
+    }
+    membership.on_seeds(seeds("own=a/r:1"), 100, &Up(&[]));
+    assert_eq!((hosts(&membership).as_str(), membership.unconfirmed().len()), (PEER, 0));
+}
