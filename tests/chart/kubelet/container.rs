@@ -129,7 +129,7 @@ impl<'a> Container<'a> {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", around.network.path())).arg("bwrap");
         let root = "--unshare-pid --as-pid-1 --unshare-uts --cap-add ALL --proc /proc --dev /dev --ro-bind /sys /sys \
-                    --ro-bind /usr /usr --tmpfs /usr/local --symlink usr/bin /bin --symlink usr/lib /lib \
+                    --ro-bind /usr /usr --tmpfs /usr/local --dir /etc --symlink usr/bin /bin --symlink usr/lib /lib \
                     --symlink usr/lib64 /lib64 --symlink /dns/hosts /etc/hosts --symlink /dns/nsswitch.conf /etc/nsswitch.conf";
         command.args(root.split_whitespace()).args(["--hostname", name(pod)]);
         let mut bind = |from: &Path, to: &str, is_writable: bool| {

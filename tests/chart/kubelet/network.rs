@@ -1,8 +1,10 @@
-//! The pods' network: a bridge in the sandbox, and a network namespace with a new address for each start of a pod.
+//! The pods' network: a bridge in the sandbox, and a network namespace for each start of a pod. A pod never keeps its address, and
+//! takes the one that another pod has had last, which the nodes may still remember.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::Result;
@@ -24,21 +26,29 @@ pub fn create() -> Result<()> {
     ))
 }
 
+/// The addresses of the pods that have ended, with those pods' names.
+static FREED: Mutex<Vec<(Ipv4Addr, String)>> = Mutex::new(Vec::new());
+
 pub struct Network {
     name: String,
+    pod: String,
     pub address: Ipv4Addr,
 }
 
 impl Network {
-    pub fn new() -> Result<Network> {
+    pub fn new(pod: &str) -> Result<Network> {
         static COUNT: AtomicU32 = AtomicU32::new(1);
-        let number = COUNT.fetch_add(1, Ordering::Relaxed);
-        let (name, address) = (format!("pod{number}"), Ipv4Addr::from_bits(GATEWAY.to_bits() + number));
+        let (number, mut freed) =
+            (COUNT.fetch_add(1, Ordering::Relaxed), FREED.lock().expect("a panic ends the process"));
+        let used = freed.iter().rposition(|(_, former)| former != pod).map(|at| freed.remove(at).0);
+        let (name, address) = (format!("pod{number}"), used.unwrap_or(Ipv4Addr::from_bits(GATEWAY.to_bits() + number)));
+        // The neighbours' tables stay right if an address keeps its hardware address.
+        let [.., high, low] = address.octets();
         ip(&format!(
             "netns add {name}; link add {name} master pods up type veth peer eth0 netns {name}; -n {name} link set lo up; \
-             -n {name} link set eth0 up; -n {name} address add {address}/16 dev eth0"
+             -n {name} link set eth0 address 02:00:00:00:{high:x}:{low:x} up; -n {name} address add {address}/16 dev eth0"
         ))?;
-        Ok(Network { name, address })
+        Ok(Network { name, pod: pod.to_owned(), address })
     }
 
     pub fn path(&self) -> String {
@@ -47,6 +57,8 @@ impl Network {
 
     /// The pod's peers hear nothing more, not even of the end of its connections.
     pub fn remove(&self) -> Result<()> {
-        ip(&format!("link delete {0}; netns delete {0}", self.name))
+        ip(&format!("link delete {0}; netns delete {0}", self.name))?;
+        FREED.lock().expect("a panic ends the process").push((self.address, self.pod.clone()));
+        Ok(())
     }
 }

@@ -40,7 +40,7 @@ pub fn run(kubelet: &Kubelet, pod: &Value) -> Result<()> {
             Order::End(_) => break,
             Order::Run if !is_done => match volumes::mount(&kubelet.args.disk(), pod) {
                 Ok(volumes) => {
-                    let around = Surroundings { args: &kubelet.args, pod, network: Network::new()?, volumes };
+                    let around = Surroundings { args: &kubelet.args, pod, network: Network::new(name(pod))?, volumes };
                     is_done = Started::new(around).run(kubelet)?;
                 }
                 Err(_) => thread::sleep(10 * TICK),

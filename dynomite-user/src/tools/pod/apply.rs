@@ -127,7 +127,7 @@ async fn after(layout: &Layout, api: &Api, operator: &Operator) -> anyhow::Resul
             }
             Step::Finish => return finish(&mut run, members).await,
         };
-        let line = done.unwrap_or_else(|why| format!("Waiting: {why:#}")).trim_end().to_owned();
+        let line = done.unwrap_or_else(|why| format!("Waiting: {why:#}")).lines().next().unwrap_or_default().to_owned();
         ensure!(
             progress_at.elapsed() < PATIENCE,
             "nothing has changed for {}. {line}",

@@ -26,6 +26,8 @@ use crate::tools::init::plan::{Plan, PlannedNode, STATS_PORT};
 use crate::tools::{init, say};
 
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
+/// Each waiting pod asks all others, so many pods ask less often.
+const PERIOD_FOR_EACH_POD: Duration = Duration::from_millis(30);
 /// The default of `-c`, below the container's working directory. So `kubectl exec` needs no option for any command.
 const CONFIGURATION: &str = "conf/dynomite.yml";
 
@@ -105,7 +107,7 @@ async fn find_place(release: &mut Release, node: &PlannedNode) -> anyhow::Result
             Ok(nodes) => return Ok(nodes),
             Err(why) => waiting.set_reason(format!("{why:#}").lines().next().unwrap_or_default()),
         }
-        tokio::time::sleep(RETRY_PERIOD).await;
+        tokio::time::sleep(RETRY_PERIOD.max(PERIOD_FOR_EACH_POD * release.layout.pods().count() as u32)).await;
         *release = Release::read(&release.directory)?;
     }
 }
@@ -123,10 +125,11 @@ async fn attempt(
     let is_empty = is_empty.await?.context("its datastore does not answer")?;
     waiting.set_standing(if is_empty { Standing::Empty(layout.clone()) } else { Standing::Unknown });
     let answers = layout.ask().await;
-    if let Some((host, _)) = best_ring(&answers, |_| true) {
+    let start = place::choose(layout, own_host, &answers);
+    if let Some((host, _)) = best_ring(&answers, |_| start.is_ok()) {
         release.check_against(host, &[]).await?;
     }
-    match place::choose(layout, own_host, &answers) {
+    match start {
         Ok(Start::Returns(nodes)) => Ok(nodes),
         _ if !is_empty => {
             bail!("its datastore has keys, its state volume is empty, and no running member knows the pod")

@@ -64,13 +64,11 @@ kernel: {mode: {{ ternary "auto" "off" .Values.fastPath | quote }}}
 {{- end -}}
 
 {{- define "dynomite.datastoreConfiguration" -}}
-{{- with regexFind "(?im)^\\s*(bind|port|unixsocket|dir|requirepass|maxmemory|replicaof|slaveof|daemonize)\\s" .Values.datastore.config -}}
+{{- with regexFind "(?im)^\\s*(bind|port|dir|requirepass|maxmemory|replicaof|slaveof|daemonize)\\s" .Values.datastore.config -}}
 {{- fail (printf "datastore.config cannot set %s, because the chart chooses it" (trim .)) -}}
 {{- end -}}
 bind 127.0.0.1
 port 6379
-unixsocket /run/datastore/socket
-unixsocketperm 770
 dir /data
 maxmemory {{ include "dynomite.maxmemory" . }}
 save ""

@@ -19,7 +19,6 @@ securityContext:
 volumeMounts:
 {{ include "dynomite.mounts" . }}
 - {name: state, mountPath: /var/lib/dynomite}
-- {name: run, mountPath: /run/datastore}
 {{- end -}}
 
 {{- $name := include "dynomite.name" . }}
@@ -95,6 +94,7 @@ spec:
         command: [dynomite, pod, prepare, /run/datastore/datastore.conf, /data]
         {{- include "dynomite.nodeContainer" $ | nindent 8 }}
         - {name: data, mountPath: /data}
+        - {name: run, mountPath: /run/datastore}
       # As a sidecar the datastore stops only after the node has drained.
       - name: datastore
         restartPolicy: Always
