@@ -62,6 +62,8 @@ mod readiness;
 #[cfg(test)]
 mod reads;
 #[cfg(test)]
+mod regressions;
+#[cfg(test)]
 mod restarts;
 mod ring;
 #[cfg(test)]

@@ -350,8 +350,10 @@ impl DirtyKeys {
 impl DirtyKeys {
     /// The key has a new deadline. `is_late`: its previous one has passed.
     pub fn on_extension(&mut self, key: &[u8], deadline: u64, is_late: bool, records: &mut Frame) {
-        let dirty = self.keys.get_mut(key).filter(|dirty| is_late || dirty.extended_to != 0);
-        if dirty.is_some_and(|dirty| std::mem::replace(&mut dirty.extended_to, deadline) != deadline) {
+        let Some(dirty) = self.keys.get_mut(key).filter(|dirty| is_late || dirty.extended_to != 0) else { return };
+        if std::mem::replace(&mut dirty.extended_to, deadline) != deadline {
+            // The origin of the extension had the key, whatever it has answered before.
+            dirty.lacking.retain(|_| !is_late);
             self.record(key, records);
         }
     }

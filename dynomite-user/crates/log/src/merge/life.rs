@@ -153,8 +153,10 @@ impl Lives {
     /// Returns true if an update must be left out, because it would change the key's next life.
     pub fn is_over(&self, entry: &Entry, effect: &Effect, now: u64) -> bool {
         let own = || (self.created > entry.stamp()).then(|| set_behind(entry, effect)).flatten();
-        let unseen = self.unseen(entry).and_then(|last| last.deadline);
-        let later = unseen.filter(|deadline| entry.millis() < *deadline && Rule::Life.holds());
+        // An update before the change is in that life, also if the stamps run ahead of the deadline.
+        let precedes =
+            |last: &Change| Some(entry.millis()) < last.deadline || (entry.stamp()..self.created).contains(&last.stamp);
+        let later = self.unseen(entry).filter(precedes).and_then(|last| last.deadline).filter(|_| Rule::Life.holds());
         let is_extended = |deadline: u64| self.extended_at.is_some_and(|at| at <= deadline);
         let has_ended = |deadline: u64| self.is_reborn(deadline, now);
         // No applied effect has replaced the last deadline.

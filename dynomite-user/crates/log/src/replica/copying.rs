@@ -263,6 +263,7 @@ impl Replica {
         let has_skipped = taken.includes(self.dirty.stale().needed());
         images.retain(|image| has_skipped || self.dirty.stale().get(&image.key).is_none());
         let has_dropped = taken.includes(self.store.floor());
+        let outdated = self.extended_since(&taken, &images);
         images.retain_mut(|image| {
             let own = self.dirty.trouble(&image.key);
             if [image.trouble, own] == [Some(Trouble::Lacks); 2] && has_dropped && self.gives_way_to(image) {
@@ -278,7 +279,10 @@ impl Replica {
             let may_be_evicted = image.dump.is_none() && is_extended && self.eviction.may_have_evicted();
             let is_better = image.trouble < own && !may_be_evicted
                 || has_survived && [image.trouble, own] == [Some(Trouble::Lacks); 2];
-            if !is_better && self.dirty.on_no_better_value(&image.key, from, image.trouble) {
+            if !is_better
+                && !outdated.contains(&image.key)
+                && self.dirty.on_no_better_value(&image.key, from, image.trouble)
+            {
                 // The answers stay until every key has had its turn.
                 self.copying.forgets_at = cx.now + ANSWER_TIMEOUT;
             }
@@ -346,7 +350,9 @@ impl Replica {
     pub(super) fn on_compared(&mut self, theirs: &Image, own: Option<Dump<'_>>, cx: &mut Context) {
         // A key that is missing here may only have expired too early, or have been evicted.
         let may_be_lost = theirs.dump.is_some() && (theirs.deadline.is_some() || self.eviction.may_have_evicted());
-        match own.filter(|(dump, _)| dump.is_some() || !may_be_lost) {
+        // A value that equals a dirty one is no better, and an ordinary copy passes that trouble on.
+        let is_dirty = |own: &Dump<'_>| theirs.trouble.is_some() && *own == (theirs.dump.as_deref(), theirs.deadline);
+        match own.filter(|own| (own.0.is_some() || !may_be_lost) && !is_dirty(own)) {
             Some(own) => {
                 self.dirty.clear(&theirs.key, &mut cx.out.records);
                 if own != (theirs.dump.as_deref(), theirs.deadline) {

@@ -73,7 +73,8 @@ impl Replica {
     fn next_question(&self, applied: &Vector) -> Option<usize> {
         let reached = (!self.questions.0.is_empty() && self.phase.is_whole()).then(|| self.reached(applied))?;
         self.questions.0.iter().position(|question| match &question.message {
-            Message::Want { after, .. } => reached.includes(after) && !self.audit.doubts_absence(),
+            _ if self.audit.doubts_absence() => false,
+            Message::Want { after, .. } => reached.includes(after),
             // A datastore that has restarted lacks keys of the entries that this replica has reported.
             _ => reached.includes(self.streams.known()) && !self.dirty.stale().wants_any(),
         })
@@ -150,7 +151,10 @@ impl Replica {
                 }
             }
             Reading::Keys { to, id, scan } => {
-                let Some((cursor, mut keys)) = scan.read(replies) else { return };
+                // A flush ends the scan early, and the asker would take the missing keys for deleted ones.
+                let Some((cursor, mut keys)) = scan.read(replies).filter(|_| !self.audit.doubts_absence()) else {
+                    return;
+                };
                 keys.retain(|key| cx.holds(key));
                 // The datastore may lack these keys, although they exist.
                 if cursor == START {

@@ -1,5 +1,7 @@
 //! Turns the images of keys into commands: each key gets the value of its image, and then the effects that the image lacks.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::Replica;
@@ -11,7 +13,7 @@ use crate::dirty::DirtyKey;
 use crate::effect::{ABSENT, Effect, Kind};
 use crate::entry::Entry;
 use crate::merge::History;
-use crate::message::Trouble;
+use crate::message::{Image, Trouble};
 use crate::position::Vector;
 use crate::rules::Rule;
 
@@ -27,6 +29,15 @@ pub struct Copy {
 }
 
 impl Replica {
+    /// Returns the keys of these images that wait for the value behind an extension which the sender did not have yet.
+    pub(super) fn extended_since(&self, taken: &Vector, images: &[Image]) -> BTreeSet<Bytes> {
+        if images.iter().all(|image| self.dirty.extended_to(&image.key) == 0) {
+            return BTreeSet::new();
+        }
+        let is_awaited = |effect: &Effect| effect.extension() == Some(self.dirty.extended_to(&effect.key));
+        self.effects_between(taken, &self.applied, is_awaited).into_iter().map(|(_, effect)| effect.key).collect()
+    }
+
     /// Gives keys the values that another replica had after `taken`, and merges the effects that came later or were concurrent.
     /// `logged` is the entry of the images, unless they were sent to this replica alone.
     pub(super) fn plan_restores(
