@@ -2,13 +2,12 @@
 //! A fault gets one line: `links` finds the nodes that are its cause, and their further symptoms are left out.
 
 pub mod advice;
+mod former;
 mod links;
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-
-use dynomite_state::fence::{HOW_TO_ADD, REMOVED};
 
 use super::api::{self, Finding};
 use super::status::{MemberRow, NodeReport, bytes, duration};
@@ -54,9 +53,11 @@ pub fn judge(members: &[MemberRow]) -> api::Check {
     let reports: Vec<(&MemberRow, &NodeReport)> =
         members.iter().filter_map(|member| Some((member, member.report.as_ref()?))).collect();
     let in_doubt = reports.iter().filter_map(|(_, report)| Some(report.figures.log.as_ref()?.keys_in_doubt)).max();
-    // The ring of a removed node is out of date, so all other findings would mislead.
-    if let Some((member, _)) = reports.iter().find(|(member, report)| member.is_asked && is_removed(report)) {
-        found.problem(&member.address(), REMOVED, HOW_TO_ADD);
+    // The ring of a node that is no member is out of date, so all other findings would mislead.
+    if let Some((member, report)) = reports.iter().find(|(member, _)| member.is_asked)
+        && let Some((finding, action)) = former::judge(member, report, &reports)
+    {
+        found.problem(&member.address(), finding, action);
         return api::Check { healthy: false, members: members.len(), findings: found.0 };
     }
     let causes = links::judge(members, &reports, &mut found);
@@ -105,10 +106,6 @@ pub fn unanswered(why: &str) -> api::Check {
     let mut found = Findings::default();
     found.problem("cluster", format!("the members are not checked ({why})"), "run `dynomite admin check`");
     api::Check { healthy: false, members: 0, findings: found.0 }
-}
-
-fn is_removed(report: &NodeReport) -> bool {
-    report.server.not_ready.iter().any(|why| why == REMOVED)
 }
 
 fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {

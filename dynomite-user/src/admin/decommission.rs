@@ -218,6 +218,8 @@ impl Run<'_> {
         {
             return Err(format!("no node was stopped, because {why}"));
         }
+        // A node whose stats port is silent may be stopping already. Otherwise the removal fails, and says so.
+        let running: Vec<&MemberRow> = running.into_iter().filter(|member| member.report.is_some()).collect();
         for member in &running {
             self.change(member, &["drain"]).await?;
         }

@@ -198,3 +198,20 @@ fn levels_that_differ_and_two_racks_at_a_quorum_level_are_warnings() {
     has_one_line(&members, "WARNING  c:1: its consistency levels are read DC_ONE, write DC_QUORUM, unlike");
     has_one_line(&members[..2], "WARNING  cluster: datacenter  has two racks");
 }
+
+#[test]
+fn a_node_that_is_no_member_any_more_gets_one_line() {
+    let left = lines(|member| {
+        (member.is_asked, member.rack, member.lag) = (true, "other".into(), Some(60));
+        member.report.as_mut().unwrap().state = "LEFT".into();
+    });
+    let replaced = lines(|member| {
+        (member.is_asked, member.host, member.tokens, member.lag) = (true, "old".into(), vec![9], Some(60));
+        member.report.as_mut().unwrap().figures.is_excluded = true;
+    });
+    for (text, start) in
+        [(left, "PROBLEM  b:1: the node has left"), (replaced, "PROBLEM  old:1: b:1 has replaced this node")]
+    {
+        assert!(text.starts_with(start) && text.lines().count() == 2, "{text}");
+    }
+}
