@@ -49,13 +49,14 @@ pub struct Args {
 
 type Check = fn(&Arc<Kubelet>) -> Result<()>;
 
-const CHECKS: [(&str, Check); 10] = [
+const CHECKS: [(&str, Check); 11] = [
     ("values", objects::values),
     ("placement", objects::placement),
     ("short", walks::short),
     ("scaling", walks::scaling),
     ("failures", walks::failures),
     ("mistakes", walks::mistakes),
+    ("settings", walks::settings),
     ("backup", walks::backup),
     ("datacenters", walks::datacenters),
     ("fast-path", walks::fast_path),

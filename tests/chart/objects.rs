@@ -11,7 +11,7 @@ use crate::kubelet::Kubelet;
 use crate::release::{NAME, Release, refused};
 
 /// Wrong values, each with a part of its error.
-const WRONG: [(&str, &str); 12] = [
+const WRONG: [(&str, &str); 13] = [
     ("image=", "the value `image` is missing"),
     ("nodesPerRak=2", "nodesPerRak"),
     ("nodesPerRack=0", "nodesPerRack"),
@@ -19,6 +19,7 @@ const WRONG: [(&str, &str); 12] = [
     ("storage.size=16GB", "size"),
     ("datastore.resources.limits.memory=2GB", "is no quantity"),
     ("datastore.resources.limits.memory=512m", "below 16Mi"),
+    ("datastore.resources.limits.memory=64Gi", "three times"),
     ("options.replication=plain", "the chart chooses it"),
     ("placement.zones={a,b}", "one zone for each rack"),
     ("drainSeconds=200", "must exceed drainSeconds"),

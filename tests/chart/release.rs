@@ -100,10 +100,8 @@ impl Release {
     }
 
     pub fn connect(&self, address: IpAddr) -> Result<Connection> {
-        let mut connection =
-            Connection::open((address, 8102).into(), REQUEST_TIMEOUT).with_context(|| address.to_string())?;
-        connection.query(&["AUTH", &api::decoded(&self.secret("auth")?["password"])?])?;
-        Ok(connection)
+        let passwords = api::decoded(&self.secret("auth")?["password"])?;
+        log_in(address, passwords.lines().next().unwrap_or_default())
     }
 
     pub fn client(&self) -> Result<Connection> {
@@ -146,6 +144,13 @@ impl Release {
             Ok(())
         })
     }
+}
+
+pub fn log_in(address: IpAddr, password: &str) -> Result<Connection> {
+    let mut connection =
+        Connection::open((address, 8102).into(), REQUEST_TIMEOUT).with_context(|| address.to_string())?;
+    connection.query(&["AUTH", password])?;
+    Ok(connection)
 }
 
 fn rack_of(pod: &Value) -> &str {

@@ -1,5 +1,6 @@
 //! The procedures of docs/kubernetes.md on running pods, under the checked load.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,12 +12,13 @@ use crate::kubelet::{self, Kubelet, ZONE};
 use crate::load::Event::{Failure, Planned};
 use crate::load::{KEYS, Load};
 use crate::objects::check_zones;
-use crate::release::{NAME, Release, refused};
+use crate::release::{NAME, Release, log_in, refused};
 use crate::until;
 
 fn installed(kubelet: &Arc<Kubelet>, namespace: &str, nodes: usize, options: &str) -> Result<Release> {
     let release = Release::prepare(kubelet, namespace)?;
     release.install(&format!("--wait --set nodesPerRack={nodes},drainSeconds=6 {options}"))?;
+    release.run(&format!("kubectl wait pdb/{NAME} --for=jsonpath={{.status.disruptionsAllowed}}=1 --timeout=4m"))?;
     release.until_healthy(3 * nodes).map(|()| release)
 }
 
@@ -149,11 +151,36 @@ pub fn mistakes(kubelet: &Arc<Kubelet>) -> Result<()> {
         refused(release.upgrade(""), "give nodesPerRack its former value")?;
         release.upgrade("--set nodesPerRack=2").and_then(|()| release.until_healthy(6))
     })?;
-    release.until_balanced(KEYS)?;
-    release.write("password.json", &json!({ "auth": { "password": "a \"b\" 'c' \\ ${D} #é" } }).to_string())?;
-    release.upgrade("--values password.json")?;
-    release.until_healthy(6)?;
-    load.read_all(&release).context("with a new password")
+    release.until_balanced(KEYS)
+}
+
+/// A new password and larger volumes restart no pod.
+pub fn settings(kubelet: &Arc<Kubelet>) -> Result<()> {
+    const NEW: &str = "a \"b\" 'c' \\ ${D} #é";
+    let release = installed(kubelet, "settings", 1, "--set auth.password=old")?;
+    let (mut load, before) = (Load::new(&release)?, release.pod_ids()?);
+    let upgrade = |password: &str, next: &str| {
+        release.write("auth.json", &json!({ "auth": { "password": password, "nextPassword": next } }).to_string())?;
+        release.upgrade("--values auth.json")
+    };
+    let all = |check: &dyn Fn(IpAddr) -> Result<()>| {
+        until("the new file", || release.endpoints().into_iter().try_for_each(check))
+    };
+    load.during("a new password", Planned, || {
+        refused(upgrade(NEW, ""), "as auth.nextPassword")?;
+        upgrade("old", NEW)?;
+        all(&|address| log_in(address, NEW).map(drop))?;
+        upgrade(NEW, "")?;
+        all(&|address| refused(log_in(address, "old"), "WRONGPASS"))
+    })?;
+    load.during("larger volumes", Planned, || {
+        release.run(&format!("kubectl delete statefulsets -l dynomite/node-of={NAME} --cascade=orphan"))?;
+        release.upgrade("--set storage.size=20Gi")
+    })?;
+    ensure!(release.pod_ids()? == before, "a pod has restarted");
+    load.during("a start with the new password", Planned, || {
+        lose_volumes(&release, "rack2-0", &[]).and_then(|()| release.until_healthy(3))
+    })
 }
 
 pub fn backup(kubelet: &Arc<Kubelet>) -> Result<()> {

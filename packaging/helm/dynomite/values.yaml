@@ -43,7 +43,7 @@ storage:
   className: ""
 
 datastore:
-  # valkey or redis
+  # valkey or redis, which must match the image.
   kind: valkey
   # The default is valkey/valkey:9.1 or redis:8.8.
   image: ""
@@ -61,6 +61,8 @@ datastore:
 auth:
   # The password of clients. The default is a random one.
   password: ""
+  # A second password that the nodes accept. A new value of `password` must have been this one first.
+  nextPassword: ""
   # A Secret with the keys `password` and `admin-token`, instead of the generated one.
   existingSecret: ""
 
@@ -102,7 +104,7 @@ service:
 # Each list has the entries of a rule's `from`.
 networkPolicy:
   enabled: false
-  # The client port. The default is every pod of the namespace.
+  # The client port. The default is every pod of the namespace. The clients of a load balancer need an ipBlock.
   clients: [{podSelector: {}}]
   # The stats port, for Prometheus.
   monitoring: []
@@ -130,7 +132,8 @@ backup:
   # The backup that a Job from the CronJob NAME-restore reads. The default is the newest one.
   restoreFrom: ""
 
-# The resources of the upgrade's hook, and of a backup.
+# The pods of the upgrade's hook, and of a backup. They must end, so keep a service mesh's sidecar out of them.
+jobAnnotations: {}
 jobResources:
   requests: {cpu: 50m, memory: 128Mi}
   limits: {memory: 256Mi}

@@ -38,9 +38,9 @@ pub async fn run(release: &Release, revision: &str, maxmemory: u64) -> anyhow::R
 /// Refuses an upgrade that would harm the cluster, and moves the keys off the pods that it deletes. An upgrade that deletes no member
 /// needs no healthy cluster, because it may be the repair.
 async fn before(release: &Release, api: &Api, operator: &Operator, maxmemory: u64) -> anyhow::Result<()> {
-    let layout = &release.layout;
+    let (layout, pods) = (&release.layout, api.pods().await?);
     let Some((host, members)) = layout.survey().await else {
-        let is_any_ready = api.pods().await?.iter().any(|pod| pod.is_ready);
+        let is_any_ready = pods.iter().any(|pod| pod.is_ready);
         ensure!(
             !is_any_ready,
             "pods are ready, but none answers below {}: check clusterDomain and the network",
@@ -52,8 +52,11 @@ async fn before(release: &Release, api: &Api, operator: &Operator, maxmemory: u6
     release.check_against(&host, &["datacenter"]).await?;
     let mut members = with_limit(layout, members, maxmemory)?;
     let mut run = Run::new(&host, STATS_PORT, operator);
+    let has_pod = |member: &&MemberRow| pods.iter().any(|pod| layout.host(&pod.name) == member.host);
+    let gone = members.iter().filter(|member| layout.drops(member) && !has_pod(member));
+    check_removal(&members, &gone.map(MemberRow::address).collect())?;
     // A pod may finish its join meanwhile.
-    while members.iter().any(|member| layout.drops(member)) {
+    while members.iter().filter(has_pod).any(|member| layout.drops(member)) {
         let healthy = run.begin().await.map_err(Error::msg).context("only a healthy cluster can shrink")?;
         members = with_limit(layout, healthy, maxmemory)?;
         // The other racks have all keys of a rack that is dropped, so its members are removed when its pods have ended.
@@ -83,6 +86,17 @@ fn with_limit(layout: &Layout, mut members: Vec<MemberRow>, maxmemory: u64) -> a
         datastore.memory_bytes_max = maxmemory;
     }
     Ok(members)
+}
+
+/// Fails if the cluster still needs these members, whose pods are gone.
+fn check_removal(members: &[MemberRow], gone: &Leavers) -> anyhow::Result<()> {
+    ensure!(
+        decommission::risk_of_removal(members, gone).is_none(),
+        "{} have ended before they had handed over their keys: give nodesPerRack its former value, which brings them \
+         back with their volumes, and then lower it with Helm's hooks",
+        Vec::from_iter(gone.clone()).join(", ")
+    );
+    Ok(())
 }
 
 fn check_memory(members: &[MemberRow], steps: &[memory::Step]) -> anyhow::Result<()> {
@@ -117,12 +131,7 @@ async fn after(layout: &Layout, api: &Api, operator: &Operator) -> anyhow::Resul
             }
             Step::Evict(pod) => api.evict(pod).await.map(|()| format!("Pod {} restarts.", pod.name)),
             Step::Remove(dropped) => {
-                let names = Vec::from_iter(dropped.clone()).join(", ");
-                ensure!(
-                    decommission::risk_of_removal(&members, &dropped).is_none(),
-                    "{names} have ended before they had handed over their keys: give nodesPerRack its former value, which \
-                     brings them back with their volumes, and then lower it with Helm's hooks"
-                );
+                check_removal(&members, &dropped)?;
                 take_out(&mut run, &members, &dropped).await.map(|()| "The dropped members are removed.".to_owned())
             }
             Step::Finish => return finish(&mut run, members).await,

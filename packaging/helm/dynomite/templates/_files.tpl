@@ -18,6 +18,14 @@
 {{- div (mul $bytes .Values.datastore.maxmemoryPercent) 100 -}}
 {{- end -}}
 
+{{/* An upgrade only warns of this, because an operator may have enlarged the claims. */}}
+{{- define "dynomite.smallVolume" -}}
+{{- $volume := include "dynomite.quantity" .Values.datastore.storage.size | int64 -}}
+{{- if and (eq .Values.workload "store") (lt $volume (mul 3 (include "dynomite.maxmemory" .))) -}}
+datastore.storage.size must be three times the datastore's maxmemory, for its AOF and a rewrite of that
+{{- end -}}
+{{- end -}}
+
 {{- define "dynomite.layout" -}}
 {{- $layout := pick .Values "datacenter" "nodesPerRack" "seeds" -}}
 {{- dict "name" (include "dynomite.name" .) "domain" (include "dynomite.domain" .) "racks" (include "dynomite.racks" . | fromJsonArray) | merge $layout | toJson -}}

@@ -2,6 +2,7 @@
 metadata:
   labels:
     {{- merge (include "dynomite.podLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 4 }}
+  annotations: {{ toJson .Values.jobAnnotations }}
 spec:
   {{- include "dynomite.pod" . | nindent 2 }}
   automountServiceAccountToken: false

@@ -24,6 +24,7 @@ spec:
       annotations:
         dynomite/layout: {{ include "dynomite.layout" . | quote }}
         dynomite/options: {{ include "dynomite.configuration" . | quote }}
+        {{- with .Values.jobAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "dynomite.pod" . | nindent 6 }}
       serviceAccountName: {{ $name }}-apply

@@ -29,6 +29,7 @@ volumeMounts:
 {{- if lt (int .Values.terminationGracePeriodSeconds) (add .Values.drainSeconds 10) }}
 {{- fail "terminationGracePeriodSeconds must exceed drainSeconds by at least 10" }}
 {{- end }}
+{{- if and .Release.IsInstall (include "dynomite.smallVolume" .) }}{{ fail (include "dynomite.smallVolume" .) }}{{ end }}
 {{- range $number, $rack := include "dynomite.racks" . | fromJsonArray }}
 ---
 apiVersion: apps/v1
@@ -54,7 +55,7 @@ spec:
       annotations:
         kubectl.kubernetes.io/default-container: dynomite
         # The layout is left out, so that another number of nodes restarts no pod.
-        dynomite/configuration: {{ print (include "dynomite.configuration" $) (include "dynomite.datastoreConfiguration" $) $.Values.auth.password | sha256sum | trunc 8 | quote }}
+        dynomite/configuration: {{ print (include "dynomite.configuration" $) (include "dynomite.datastoreConfiguration" $) | sha256sum | quote }}
         {{- with $.Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "dynomite.pod" $ | nindent 6 }}
