@@ -253,8 +253,9 @@ fn a_node_that_leaves_drains_its_clients_first() {
     let mut site = Site::new(root.path().join("c"));
     let hosts = site.init(2);
     let Some(()) = site.start(&hosts) else { return };
-    let (file, mut client) = (site.file(hosts[5]), site.client(hosts[5]));
+    let file = site.file(hosts[5]);
     run(&file, "admin check --wait", 0);
+    let mut client = site.client(hosts[5]);
     run(&file, "admin config drain_seconds 2", 0);
     let began = std::time::Instant::now();
     run(&file, "admin leave now", 0);
