@@ -37,8 +37,12 @@ impl Sections for ShownLog {
         if status.shards == 0 {
             status.obstacle.get_or_insert_with(|| "the log is being opened".to_owned());
         }
+        // The ring has this node at `dyn_listen`, which may be 0.0.0.0.
+        let (own, advertised) =
+            (address_of(self.cluster.shown().own()), self.cluster.control.members.verifier.profile().address);
         let name = |id: &NodeId| {
-            nodes.get(id).map_or_else(|| "?".to_owned(), |node| dynomite_base::log::shown(&address_of(node)))
+            let address = nodes.get(id).map_or_else(|| "?".to_owned(), address_of);
+            dynomite_base::log::shown(if address == own { &advertised } else { &address })
         };
         let (mut section, mode) = (Section::new("log"), &self.cluster.control.replication.mode);
         let state = match mode.phase() {
