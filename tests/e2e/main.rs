@@ -23,6 +23,8 @@ mod operation;
 mod order;
 mod page;
 mod private;
+#[cfg(target_arch = "aarch64")]
+mod processor;
 mod references;
 mod sentinel;
 mod session;

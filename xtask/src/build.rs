@@ -5,11 +5,12 @@ use std::process::Command;
 
 use anyhow::Result;
 
+use crate::arch::Arch;
 use crate::shell;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// A profile of Cargo.toml: `dev`, `quick`, `release`
+    /// A profile of Cargo.toml: `dev`, `quick`, `release`, `packaged`
     #[arg(long, default_value = "release")]
     profile: String,
 }
@@ -21,7 +22,12 @@ pub fn run(args: Args) -> Result<()> {
 
 /// Builds the daemon and returns its path.
 pub fn daemon(profile: &str) -> Result<PathBuf> {
-    program("dynomite-user", "dynomite", profile)
+    daemon_for(Arch::Native, profile)
+}
+
+/// Builds the daemon for an architecture and returns its path.
+pub fn daemon_for(arch: Arch, profile: &str) -> Result<PathBuf> {
+    program_for(arch, "dynomite-user", "dynomite", profile)
 }
 
 /// The profile of `run` and `cluster`, and of xtask itself (.cargo/config.toml).
@@ -45,8 +51,13 @@ pub fn demo_command(verb: &str, features: &[&str]) -> Command {
 
 /// Builds a program of a package and returns its path.
 pub fn program(package: &str, name: &str, profile: &str) -> Result<PathBuf> {
+    program_for(Arch::Native, package, name, profile)
+}
+
+fn program_for(arch: Arch, package: &str, name: &str, profile: &str) -> Result<PathBuf> {
     let mut command = if profile == "dev" { shell::dev_cargo() } else { shell::cargo() };
     command.args(["build", "--bin", name, "--profile", profile]);
+    arch.select(&mut command);
     match profile {
         // Tests use this profile, too. `--examples` makes cargo choose the same features of dependencies as for tests, so nothing
         // is compiled twice.
@@ -54,5 +65,22 @@ pub fn program(package: &str, name: &str, profile: &str) -> Result<PathBuf> {
         _ => command.args(["--package", package]),
     };
     shell::run(&mut command)?;
-    Ok(shell::target().join(if profile == "dev" { "debug" } else { profile }).join(name))
+    Ok(arch.directory().join(if profile == "dev" { "debug" } else { profile }).join(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_packaged_profile_undoes_every_exception_of_the_release_profile() {
+        let manifest = std::fs::read_to_string(shell::root().join("Cargo.toml")).unwrap();
+        let keys = |title: &str| -> Vec<&str> {
+            let lines = manifest.lines().skip_while(|line| *line != title).skip(1);
+            lines.take_while(|line| !line.starts_with('[')).filter_map(|line| Some(line.split_once(" = ")?.0)).collect()
+        };
+        let exceptions = keys("[profile.release.package]");
+        assert!(!exceptions.is_empty());
+        assert_eq!(keys("[profile.packaged.package]"), exceptions);
+    }
 }

@@ -2,6 +2,7 @@
 //! add three lines here (`mod`, a variant of `Task`, an arm of `main`).
 
 mod apps;
+mod arch;
 mod bench;
 mod build;
 mod chart;
@@ -38,7 +39,7 @@ enum Task {
     Cluster(cluster::Args),
     /// Build the daemon, optimized
     Build(build::Args),
-    /// Make the Debian package, the tarball and the list of components
+    /// Make the Debian packages, the tarballs, the container image and the list of components
     Dist(dist::Args),
     /// Build the kernel object from source and store it in the repository
     Ebpf(ebpf::Args),

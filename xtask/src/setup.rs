@@ -64,6 +64,13 @@ pub const APPS: &[Need] = &[need("python3", "python3"), PIP, need("node", "nodej
 /// Programs that check packages.
 pub const PACKAGES: &[Need] = &[need("lintian", "lintian"), need("redis-server", "redis-server")];
 
+/// Programs that build and run the container image.
+pub const IMAGE: &[Need] =
+    &[need("mmdebstrap", "mmdebstrap"), need("buildah", "buildah"), need("runc", "runc"), need("ip", "iproute2")];
+
+/// Programs that build and run the daemon for Arm on another processor.
+pub const ARM: &[Need] = &[need("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu"), need("qemu-aarch64", "qemu-user")];
+
 /// Installs the packages of missing programs. Returns `Ok(false)` if a program is still missing.
 pub fn bring(needs: &[Need]) -> Result<bool> {
     let missing = || needs.iter().filter(|need| shell::find(need.program).is_none()).collect::<Vec<_>>();

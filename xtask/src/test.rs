@@ -1,6 +1,7 @@
 //! `cargo xtask test`: runs the tests of the workspace, with the datastores and clients that they need. Every test runs
 //! once, and all random tests follow one seed.
 
+mod arm;
 mod lists;
 mod programs;
 mod runner;
@@ -12,6 +13,7 @@ use std::{env, fs, thread};
 
 use anyhow::{Context, Result, bail};
 
+use crate::arch::Arch;
 use crate::{setup, shell};
 use lists::{ExpectedSkips, Schedule};
 use programs::Test;
@@ -33,6 +35,9 @@ pub struct Args {
     /// The kernel tests, too. They need root and run one at a time
     #[arg(long)]
     all: bool,
+    /// Build for 64-bit Arm, and run the unit tests and a sample of `e2e` in qemu. Filters choose among all of `e2e`
+    #[arg(long, conflicts_with_all = ["all", "programs"])]
+    arm: bool,
     /// Fail if a test is skipped that tests/skips.txt does not list
     #[arg(long)]
     strict: bool,
@@ -63,10 +68,13 @@ impl Args {
     /// Returns true if only some of the tests are asked for.
     fn is_selective(&self) -> bool {
         let has_words = !(self.filters.is_empty() && self.programs.is_empty() && self.rest.is_empty());
-        has_words || self.lib || self.package.is_some()
+        has_words || self.lib || self.arm || self.package.is_some()
     }
 
     fn wants(&self, test: &Test) -> bool {
+        if self.arm && self.filters.is_empty() && !arm::is_default(test) {
+            return false;
+        }
         let program = &test.program;
         let is_named = self.programs.contains(&program.name);
         let is_of_kind = is_named || (self.lib && program.is_library) || (self.programs.is_empty() && !self.lib);
@@ -79,6 +87,10 @@ pub fn run(args: Args) -> Result<()> {
     let seed = given_seed()?.unwrap_or_else(seed_from_clock);
     println!("seed: {SEED}={seed}");
     let (schedule, expected) = (Schedule::read()?, ExpectedSkips::read()?);
+    let arch = if args.arm { Arch::Arm64.resolved() } else { Arch::Native };
+    if !args.no_setup {
+        arch.bring()?;
+    }
     let built = thread::scope(|scope| {
         // Installing mostly waits for the network, so the compiler works meanwhile.
         if !args.no_setup {
@@ -88,15 +100,19 @@ pub fn run(args: Args) -> Result<()> {
                 setup::bring_newer_datastores();
             });
         }
-        programs::build(&args.programs, args.lib)
+        if args.arm { programs::build_for(arch, arm::E2E) } else { programs::build(&args.programs, args.lib) }
     })?;
     let all = built.tests(&[&args.filters[..], &args.rest[..]].concat())?;
     if !args.is_selective() {
         schedule.check(&all)?;
         expected.check(&all)?;
     }
+    if !args.is_selective() || (args.arm && args.filters.is_empty() && args.rest.is_empty()) {
+        arm::check(&all, args.arm)?;
+    }
     let (tests, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|test| args.wants(test));
-    let daemon = env::var_os(BINARY).map_or(Ok(built.daemon), std::path::absolute).context(BINARY)?;
+    let daemon = if arch == Arch::Native { built.daemon } else { arm::emulated(&built.daemon)? };
+    let daemon = env::var_os(BINARY).map_or(Ok(daemon), std::path::absolute).context(BINARY)?;
     let with_environment = |mut command: Command| {
         command.env(BINARY, &daemon);
         command.env(SEED, seed.to_string()).env("PROPTEST_RNG_SEED", seed.to_string());

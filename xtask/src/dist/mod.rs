@@ -1,26 +1,33 @@
-//! `cargo xtask dist`: everything that is handed to users, in target/dist: a Debian package with its debug symbols, a
-//! tarball, a list of components (SBOM), and checksums.
+//! `cargo xtask dist`: everything that is handed to users, in target/dist: for each architecture a Debian package with
+//! its debug symbols and a tarball, and a container image, a list of components (SBOM), and checksums.
 //! Owns: what is in the tarball. The package's content is listed in dynomite-user/Cargo.toml.
 
 mod components;
+mod image;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::{env, fs};
+use std::{fs, thread};
 
 use anyhow::{Context, Result, bail};
 
+use crate::arch::Arch;
 use crate::setup::{self, tools};
 use crate::{build, shell};
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// A profile of Cargo.toml. Only `release` is for users
-    #[arg(long, default_value = "release")]
+    /// A profile of Cargo.toml. Only `packaged` and `release` are for users
+    #[arg(long, default_value = "packaged")]
     profile: String,
-    /// Check the package with lintian, install, start, upgrade and purge it in a copy of this system, and install the tarball there
+    /// The architectures of the packages and tarballs [default: native]
+    #[arg(long, value_delimiter = ',')]
+    arch: Vec<Arch>,
+    /// Check the packages with lintian. Install, start, upgrade and purge the native one in a copy of this system, install
+    /// the tarball there, and run the image
     #[arg(long)]
     check: bool,
-    /// Fail if this machine cannot make one of the checks
+    /// Fail if this machine cannot make one of the files or one of the checks
     #[arg(long, requires = "check")]
     strict: bool,
 }
@@ -28,35 +35,84 @@ pub struct Args {
 /// Newer versions may need a newer compiler.
 const CARGO_DEB: &str = "3.8.0";
 
+impl Args {
+    fn architectures(&self) -> BTreeSet<Arch> {
+        let wanted = if self.arch.is_empty() { &[Arch::Native] } else { &self.arch[..] };
+        wanted.iter().map(|arch| arch.resolved()).collect()
+    }
+}
+
+/// The files that were written, and a line for each file or check that this machine cannot make.
+#[derive(Default)]
+struct Outcome {
+    made: Vec<PathBuf>,
+    gaps: Vec<String>,
+}
+
 pub fn run(args: Args) -> Result<()> {
     let place = shell::target().join("dist");
     let _ = fs::remove_dir_all(&place);
     fs::create_dir_all(&place)?;
-    let daemon = build::daemon(&args.profile)?;
-    // Beside the daemon, because cargo-deb finds no other place in a target directory that was moved.
-    let generated = daemon.with_file_name("generated");
-    generate(&daemon, &generated)?;
-    components::write(&generated)?;
-    fs::copy(generated.join("sbom.cdx.json"), place.join("sbom.cdx.json"))?;
-    let version = version()?;
-    let mut made = packages(&args.profile, &place)?;
-    made.push(tarball(&daemon, &generated, &place, &version)?);
-    made.push(place.join("sbom.cdx.json"));
-    checksums(&place, &made)?;
-    if args.check {
-        let made = |kind: &str| made.iter().find(|file| file.extension().is_some_and(|other| other == kind));
-        let (package, tarball) = (made("deb").context("a package")?, made("gz").context("a tarball")?);
-        let (is_linted, is_installed) = (lint(package)?, install(package, tarball, &place.join("system"))?);
-        if args.strict && !(is_linted && is_installed) {
-            bail!("a check of the package was skipped");
+    let mut outcome = Outcome::default();
+    let checks = args.check && setup::bring(setup::PACKAGES)?;
+    if args.check && !checks {
+        outcome.gaps.push("NOT CHECKED: any file (apt-get install lintian redis-server)".to_owned());
+    }
+    for arch in args.architectures() {
+        match arch.bring() {
+            Ok(()) => make(arch, &args.profile, checks, &place, &mut outcome)?,
+            Err(why) if args.arch.contains(&arch) => return Err(why),
+            Err(why) => outcome.gaps.push(format!("LEFT OUT: the files for {} ({why:#})", arch.machine())),
         }
     }
+    let Outcome { mut made, gaps } = outcome;
+    made.push(place.join("sbom.cdx.json"));
+    checksums(&place, &made)?;
     made.iter().for_each(|file| println!("{}", file.display()));
+    gaps.iter().for_each(|gap| println!("{gap}"));
+    if args.strict && !gaps.is_empty() {
+        bail!("a file or a check was left out");
+    }
     Ok(())
 }
 
+/// Makes the files of one architecture, and checks them if `checks` is set.
+fn make(arch: Arch, profile: &str, checks: bool, place: &Path, Outcome { made, gaps }: &mut Outcome) -> Result<()> {
+    let (daemon, version) = (&build::daemon_for(arch, profile)?, &version()?);
+    // Beside the daemon, because cargo-deb finds no other place in a target directory that was moved.
+    let generated = daemon.with_file_name("generated");
+    generate(arch, daemon, &generated)?;
+    components::write(&generated)?;
+    fs::copy(generated.join("sbom.cdx.json"), place.join("sbom.cdx.json"))?;
+    let builder = (arch == Arch::Native).then(image::Builder::bring).transpose().unwrap_or_else(|why| {
+        gaps.push(format!("LEFT OUT: the container image ({why:#})"));
+        None
+    });
+    thread::scope(|scope| {
+        // The image and the packages each keep only one core busy.
+        let archive = builder.map(|builder| scope.spawn(move || builder.write(daemon, place, version)));
+        let [package, symbols] = packages(arch, profile, place, made)?;
+        let tarball = tarball(arch, daemon, &generated, place, version)?;
+        if checks {
+            lint(&package)?;
+            if arch == Arch::Native && !install(&package, &tarball, &place.join("system"))? {
+                gaps.push("NOT CHECKED: how the package installs (only root can try, on Debian)".to_owned());
+            }
+        }
+        made.extend([package, symbols, tarball]);
+        if let Some(archive) = archive {
+            let archive = archive.join().expect("the builder does not panic")?;
+            if checks {
+                image::check(&archive)?;
+            }
+            made.push(archive);
+        }
+        Ok(())
+    })
+}
+
 /// Manual pages and completions: the program prints its own.
-fn generate(daemon: &Path, place: &Path) -> Result<()> {
+fn generate(arch: Arch, daemon: &Path, place: &Path) -> Result<()> {
     fs::create_dir_all(place)?;
     for (words, name) in [
         (["manual", "dynomite.1"], "dynomite.1"),
@@ -65,7 +121,7 @@ fn generate(daemon: &Path, place: &Path) -> Result<()> {
         (["completions", "zsh"], "_dynomite"),
         (["completions", "fish"], "dynomite.fish"),
     ] {
-        let output = shell::program(&daemon.to_string_lossy()).args(words).output()?;
+        let output = arch.command(daemon).args(words).output()?;
         if !output.status.success() {
             bail!("dynomite {}: {}", words.join(" "), String::from_utf8_lossy(&output.stderr));
         }
@@ -82,8 +138,8 @@ fn version() -> Result<String> {
     Ok(version.context("Cargo.toml has no version")?.to_owned())
 }
 
-/// Makes the package and the one with debug symbols.
-fn packages(profile: &str, place: &Path) -> Result<Vec<PathBuf>> {
+/// Makes the package and the one with debug symbols. `others` are the files of other architectures in `place`.
+fn packages(arch: Arch, profile: &str, place: &Path, others: &[PathBuf]) -> Result<[PathBuf; 2]> {
     let program = cargo_deb()?;
     let mut command = shell::program(&program.to_string_lossy());
     command.args([
@@ -97,19 +153,21 @@ fn packages(profile: &str, place: &Path) -> Result<Vec<PathBuf>> {
         profile,
         "--output",
     ]);
-    command.arg(place);
+    arch.select(command.arg(place));
     // Only users mind the size.
-    if profile != "release" {
+    if !matches!(profile, "packaged" | "release") {
         command.arg("--fast");
     }
     shell::run(&mut command)?;
     let files = fs::read_dir(place)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
-    let is_package = |file: &PathBuf| file.extension().is_some_and(|kind| kind == "deb" || kind == "ddeb");
-    let made: Vec<PathBuf> = files.into_iter().filter(is_package).collect();
-    match made.len() {
-        2 => Ok(made),
-        count => bail!("cargo-deb made {count} packages, not two"),
-    }
+    let find = |kind: &str| {
+        let is_new = |file: &&PathBuf| file.extension().is_some_and(|other| other == kind) && !others.contains(file);
+        match files.iter().filter(is_new).collect::<Vec<_>>()[..] {
+            [file] => Ok(file.clone()),
+            ref new => bail!("cargo-deb made {} .{kind} files, not one", new.len()),
+        }
+    };
+    Ok([find("deb")?, find("ddeb")?])
 }
 
 fn cargo_deb() -> Result<PathBuf> {
@@ -125,8 +183,8 @@ fn cargo_deb() -> Result<PathBuf> {
 }
 
 /// For every other Linux: unpack it anywhere.
-fn tarball(daemon: &Path, generated: &Path, place: &Path, version: &str) -> Result<PathBuf> {
-    let name = format!("dynomite-{version}-{}-linux", env::consts::ARCH);
+fn tarball(arch: Arch, daemon: &Path, generated: &Path, place: &Path, version: &str) -> Result<PathBuf> {
+    let name = format!("dynomite-{version}-{}-linux", arch.machine());
     let tree = place.join(&name);
     let root = shell::root();
     let copy = |from: &Path, to: &str| -> Result<()> {
@@ -136,7 +194,7 @@ fn tarball(daemon: &Path, generated: &Path, place: &Path, version: &str) -> Resu
         Ok(())
     };
     copy(daemon, "bin/dynomite")?;
-    shell::run(shell::program("strip").arg(tree.join("bin/dynomite")))?;
+    shell::run(arch.strip().arg(tree.join("bin/dynomite")))?;
     for (from, to) in [
         ("README.md", "README.md"),
         ("CHANGELOG.md", "CHANGELOG.md"),
@@ -184,21 +242,14 @@ fn checksums(place: &Path, made: &[PathBuf]) -> Result<()> {
     Ok(fs::write(place.join("SHA256SUMS"), output.stdout)?)
 }
 
-/// Returns false if the check was skipped.
-fn lint(package: &Path) -> Result<bool> {
-    if !setup::bring(setup::PACKAGES)? {
-        println!("NOT CHECKED: the package (apt-get install lintian)");
-        return Ok(false);
-    }
+fn lint(package: &Path) -> Result<()> {
     // It warns against running as root, for a reason that does not matter for a package that was just built.
-    shell::run(shell::program("lintian").args(["--allow-root", "--fail-on", "error,warning"]).arg(package))?;
-    Ok(true)
+    shell::run(shell::program("lintian").args(["--allow-root", "--fail-on", "error,warning"]).arg(package))
 }
 
 /// See install.sh. Returns false if the check was skipped.
 fn install(package: &Path, tarball: &Path, place: &Path) -> Result<bool> {
     if !nix::unistd::geteuid().is_root() || shell::find("dpkg").is_none() {
-        println!("NOT CHECKED: how the package installs (only root can try, on Debian)");
         return Ok(false);
     }
     fs::create_dir_all(place)?;
@@ -211,6 +262,18 @@ fn install(package: &Path, tarball: &Path, place: &Path) -> Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn arm_is_built_only_on_request() {
+        let check = |profile: &str, given: &[Arch], expected: &[Arch]| {
+            let args = Args { profile: profile.to_owned(), arch: given.to_vec(), check: false, strict: false };
+            assert_eq!(args.architectures(), expected.iter().map(|arch| arch.resolved()).collect());
+        };
+        check("release", &[], &[Arch::Native]);
+        check("release", &[Arch::Native], &[Arch::Native]);
+        check("dev", &[], &[Arch::Native]);
+        check("dev", &[Arch::Arm64], &[Arch::Arm64]);
+    }
 
     #[test]
     fn the_package_takes_no_file_from_a_fixed_target_directory() {

@@ -94,7 +94,7 @@ fn entries(text: &str) -> impl Iterator<Item = &str> {
     text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
-fn check<'a>(file: &str, mut prefixes: impl Iterator<Item = &'a String>, all: &[Test]) -> Result<()> {
+pub fn check<'a>(file: &str, mut prefixes: impl Iterator<Item = &'a String>, all: &[Test]) -> Result<()> {
     let ids: Vec<_> = all.iter().map(Test::id).collect();
     match prefixes.find(|prefix| !ids.iter().any(|id| id.starts_with(*prefix))) {
         Some(prefix) => bail!("{file}: no test begins with `{prefix}`"),

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
+use crate::arch::Arch;
 use crate::shell;
 
 /// An executable with Rust's test harness.
@@ -17,6 +18,7 @@ pub struct Program {
     pub package: String,
     /// The program holds the unit tests of a library.
     pub is_library: bool,
+    arch: Arch,
     path: PathBuf,
     /// The directory of its package, in which cargo would run it.
     directory: PathBuf,
@@ -35,7 +37,7 @@ impl Test {
 
     /// Returns the command that runs this test and no other.
     pub fn command(&self) -> Command {
-        let mut command = Command::new(&self.program.path);
+        let mut command = self.program.arch.command(&self.program.path);
         command.args(["--exact", &self.name, "--nocapture"]);
         command.current_dir(&self.program.directory).env("CARGO_MANIFEST_DIR", &self.program.directory);
         command
@@ -57,11 +59,26 @@ pub struct Built {
 /// again.
 pub fn build(names: &[String], libraries: bool) -> Result<Built> {
     let mut command = shell::dev_cargo();
-    command.args(["build", "--workspace", "--bin", "dynomite", "--message-format", "json-render-diagnostics"]);
+    command.args(["build", "--workspace", "--bin", "dynomite"]);
     if names.is_empty() || libraries {
         command.arg("--tests");
     }
     command.args(names.iter().flat_map(|name| ["--test", name]));
+    let (daemon, programs) = executables(command, Arch::Native)?;
+    Ok(Built { daemon: daemon.context("cargo built no daemon")?, programs })
+}
+
+/// Builds the daemon, its unit tests, those of the libraries, and the named test program for an architecture.
+pub fn build_for(arch: Arch, name: &str) -> Result<Built> {
+    let daemon = crate::build::daemon_for(arch, "dev")?;
+    let mut command = shell::dev_cargo();
+    command.args(["test", "--no-run", "--workspace", "--lib", "--bin", "dynomite", "--test", name]);
+    Ok(Built { daemon, programs: executables(command, arch)?.1 })
+}
+
+/// Runs a command of cargo, and returns the daemon and the test programs that it has built.
+fn executables(mut command: Command, arch: Arch) -> Result<(Option<PathBuf>, Vec<Rc<Program>>)> {
+    arch.select(command.args(["--message-format", "json-render-diagnostics"]));
     let output = command.stderr(Stdio::inherit()).output().context("cannot start cargo")?;
     if !output.status.success() {
         bail!("the tests do not build");
@@ -76,13 +93,13 @@ pub fn build(names: &[String], libraries: bool) -> Result<Built> {
             let directory = Path::new(&text(&message["manifest_path"])).with_file_name("");
             let package = package_name(&text(&message["package_id"])).to_owned();
             let is_library = message["target"]["kind"][0] == "lib";
-            programs.push(Rc::new(Program { name, package, is_library, path, directory }));
+            programs.push(Rc::new(Program { name, package, is_library, arch, path, directory }));
         } else if name == "dynomite" {
             daemon = Some(path);
         }
     }
     programs.sort_by(|one, other| one.name.cmp(&other.name));
-    Ok(Built { daemon: daemon.context("cargo built no daemon")?, programs })
+    Ok((daemon, programs))
 }
 
 /// A package id is `URL#NAME@VERSION`, or `URL#VERSION` if the URL ends with the name.
@@ -96,7 +113,7 @@ impl Built {
     pub fn tests(&self, selection: &[String]) -> Result<Vec<Test>> {
         let mut tests = Vec::new();
         for program in &self.programs {
-            let mut command = Command::new(&program.path);
+            let mut command = program.arch.command(&program.path);
             let output = command.args(["--list", "--format", "terse"]).args(selection).output()?;
             if !output.status.success() {
                 bail!("{} lists no tests: {}", program.name, String::from_utf8_lossy(&output.stderr));
