@@ -1,4 +1,4 @@
-//! A node on Arm loads no program into the kernel, and says why. `cargo xtask test --arm` runs these tests.
+//! A node on Arm has no fast path, and says why. `cargo xtask test --arm` runs these tests.
 
 use std::process::Command;
 
@@ -8,14 +8,11 @@ use dynomite_tests::{Datastore, Kind, Node, NodeOptions, Value, until};
 const REASON: &str = "not proven on aarch64";
 
 #[test]
-fn a_node_serves_without_the_fast_path_and_the_guard() {
+fn a_node_serves_without_the_fast_path() {
     let Some(datastore) = Datastore::start(Kind::Redis) else { return };
-    // No such interface exists, so the guard stays away from this machine even if it is loaded.
-    let node = Node::start(NodeOptions::before(&datastore).line("kernel: {mode: auto, interface: absent0}"));
+    let node = Node::start(NodeOptions::before(&datastore).line("kernel: {mode: auto}"));
     assert_eq!(node.client().ask("SET key value"), Value::ok());
-    for part in ["fast path", "guard"] {
-        until("the log has the reason", || node.log().contains(&format!("{part}: off, {REASON}")));
-    }
+    until("the log has the reason", || node.log().contains(&format!("fast path: off, {REASON}")));
     until("the stats port has the reason", || node.get("/v1/kernel").contains(REASON));
 }
 
@@ -23,7 +20,7 @@ fn a_node_serves_without_the_fast_path_and_the_guard() {
 fn the_kernel_check_gives_the_reason_for_each_part() {
     let output = Command::new(dynomite()).arg("kernel-check").output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
-    for part in ["route", "shortcut", "guard"] {
+    for part in ["route", "shortcut"] {
         assert!(text.contains(&format!("{part}: no, {REASON}")), "{text}");
     }
     assert_eq!(output.status.code(), Some(1));

@@ -33,7 +33,7 @@ pub enum Off {
     NoTcp(&'static str),
     /// The datastore runs on another machine.
     Remote(SocketAddr),
-    /// The programs, and the order of replies on the fast path, are proven only for other processors.
+    /// Correct order of replies is only proven for other processors.
     Processor(&'static str),
     /// Names of the capabilities that are missing.
     NotAllowed(Vec<&'static str>),
@@ -266,7 +266,6 @@ fn passed(mut trials: Vec<Trial>) -> Result<Vec<Trial>, Off> {
 
 /// Loads and tests the guard's program without attaching it. It needs neither a datastore nor a cgroup.
 pub fn guard() -> Result<(Guard, Vec<Trial>), Off> {
-    is_proven(std::env::consts::ARCH)?;
     let missing = missing_capabilities(&fs::read_to_string("/proc/self/status").unwrap_or_default());
     if !missing.is_empty() {
         return Err(Off::NotAllowed(missing));
