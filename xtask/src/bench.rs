@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: builds the daemon and the load generator in release mode and runs the measurements.
+//! `cargo xtask bench`: builds the daemon of the packages and the load generator, and runs the measurements.
 
 use anyhow::Result;
 
@@ -17,7 +17,7 @@ pub fn run(args: Args) -> Result<()> {
     if args.rest.first().is_some_and(|word| word == "bullmq") {
         setup::bring_clients();
     }
-    let daemon = build::daemon("release")?;
+    let daemon = build::daemon("packaged")?;
     let mut command = shell::program(&build::program("dynomite-bench", "bench", "quick")?.to_string_lossy());
     shell::run(command.env("DYNOMITE_BINARY", daemon).args(args.rest))
 }

@@ -1,5 +1,5 @@
 //! `cargo xtask dist`: everything that is handed to users, in target/dist: for each architecture a Debian package with
-//! its debug symbols and a tarball, and a container image, a list of components (SBOM), and checksums.
+//! its debug symbols and a tarball, and a container image, the Helm chart, a list of components (SBOM), and checksums.
 //! Owns: what is in the tarball. The package's content is listed in dynomite-user/Cargo.toml.
 
 mod components;
@@ -66,7 +66,7 @@ pub fn run(args: Args) -> Result<()> {
         }
     }
     let Outcome { mut made, gaps } = outcome;
-    made.push(place.join("sbom.cdx.json"));
+    made.extend([chart(&place)?, place.join("sbom.cdx.json")]);
     checksums(&place, &made)?;
     made.iter().for_each(|file| println!("{}", file.display()));
     gaps.iter().for_each(|gap| println!("{gap}"));
@@ -225,12 +225,24 @@ fn tarball(arch: Arch, daemon: &Path, generated: &Path, place: &Path, version: &
         }
     }
     let file = place.join(format!("{name}.tar.gz"));
-    // The same input gives the same tarball.
-    let mut command = shell::program("tar");
-    command.args(["--sort=name", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner", "--use-compress-program"]);
-    shell::run(command.arg("gzip -9n").arg("-cf").arg(&file).arg("-C").arg(place).arg(&name))?;
+    archive(&tree, &file)?;
     fs::remove_dir_all(&tree)?;
     Ok(file)
+}
+
+/// Packages the Helm chart, in the format and under the name that `helm package` uses.
+fn chart(place: &Path) -> Result<PathBuf> {
+    let file = place.join(format!("dynomite-{}.tgz", version()?));
+    archive(&shell::root().join(crate::chart::DIRECTORY), &file)?;
+    Ok(file)
+}
+
+/// Compresses a directory into `file`, with the targets of symbolic links. The same input gives the same archive.
+fn archive(directory: &Path, file: &Path) -> Result<()> {
+    let (parent, name) = directory.parent().zip(directory.file_name()).context("a directory with a name")?;
+    let mut command = shell::program("tar");
+    command.args(["--sort=name", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner", "--dereference"]);
+    shell::run(command.args(["--use-compress-program", "gzip -9n", "-cf"]).arg(file).arg("-C").arg(parent).arg(name))
 }
 
 fn checksums(place: &Path, made: &[PathBuf]) -> Result<()> {
@@ -273,6 +285,20 @@ mod tests {
         check("release", &[Arch::Native], &[Arch::Native]);
         check("dev", &[], &[Arch::Native]);
         check("dev", &[Arch::Arm64], &[Arch::Arm64]);
+    }
+
+    #[test]
+    fn the_packaged_chart_has_the_version_of_the_program_and_the_alerts() {
+        let place = std::env::temp_dir().join(format!("dynomite-chart-{}", std::process::id()));
+        fs::create_dir_all(&place).unwrap();
+        let file = chart(&place).unwrap();
+        let read = |name: &str| {
+            String::from_utf8(shell::program("tar").arg("-xOf").arg(&file).arg(name).output().unwrap().stdout).unwrap()
+        };
+        let (manifest, alerts) = (read("dynomite/Chart.yaml"), read("dynomite/files/rules.yml"));
+        fs::remove_dir_all(&place).unwrap();
+        assert!(manifest.contains(&format!("\nversion: {}\n", version().unwrap())), "{manifest}");
+        assert!(alerts.contains("DynomiteReplicaBehind"), "{alerts}");
     }
 
     #[test]
