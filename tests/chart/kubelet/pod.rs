@@ -135,7 +135,7 @@ impl<'a> Started<'a> {
     fn report(&mut self, phase: &str) -> Result<()> {
         let is_ready = self.first.iter().filter(|one| one.is_sidecar()).chain(&self.main).all(Container::is_ready);
         let (address, statuses) =
-            (self.around.network.address, |all: &[Container<'_>]| Value::from_iter(all.iter().map(Container::status)));
+            (self.around.network.address, |all: &[Container<'_>]| all.iter().map(Container::status).collect::<Value>());
         let status = json!({
             "phase": phase, "podIP": address, "podIPs": [{ "ip": address }],
             "conditions": [{ "type": "Ready", "status": if is_ready { "True" } else { "False" } }],
