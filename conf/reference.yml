@@ -76,8 +76,8 @@ dyn_o_mite:
   # true or false. Live
   legacy_metrics: true
 
-  # How long a node serves on after it was asked to stop or to leave. /readyz answers 503 meanwhile, so
-  # that load balancers send clients elsewhere.
+  # How long a node serves on after it was asked to stop or to leave. /readyz answers 503 meanwhile, so that
+  # load balancers send clients elsewhere.
   # 0 to 3600. Live
   drain_seconds: 0
 
