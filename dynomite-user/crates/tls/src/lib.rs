@@ -156,7 +156,14 @@ fn wrong_name(error: &CertificateError) -> String {
 #[cfg(feature = "tls")]
 fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: std::sync::OnceLock<Arc<CryptoProvider>> = std::sync::OnceLock::new();
-    PROVIDER.get_or_init(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider())).clone()
+    let seeded = || {
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        // The first random byte collects entropy, which would block a worker within the timeout of the first handshake.
+        // If this call fails, each handshake reports the error.
+        let _ = provider.secure_random.fill(&mut [0]);
+        Arc::new(provider)
+    };
+    PROVIDER.get_or_init(seeded).clone()
 }
 
 #[cfg(not(feature = "tls"))]
