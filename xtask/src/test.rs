@@ -125,7 +125,8 @@ pub fn run(args: Args) -> Result<()> {
     let jobs = schedule.order(&tests).into_iter().map(|(test, is_alone)| runner::Job {
         name: test.id(),
         command: with_environment(test.command()),
-        is_alone,
+        // One emulated cluster needs all cores of a small machine.
+        is_alone: is_alone || (arch != Arch::Native && test.program.name == arm::E2E),
     });
     let shows_output = args.rest.iter().any(|word| ["--nocapture", "--no-capture", "--show-output"].contains(&&**word));
     let logs = shell::target().join(format!("tmp/tests-{}", std::process::id()));

@@ -20,7 +20,7 @@ pub struct Args {
     /// A profile of Cargo.toml. Only `packaged` and `release` are for users
     #[arg(long, default_value = "packaged")]
     profile: String,
-    /// The architectures of the packages and tarballs [default: native]
+    /// Only for these architectures [default: all, but only the native one with the profile `dev`]
     #[arg(long, value_delimiter = ',')]
     arch: Vec<Arch>,
     /// Check the packages with lintian. Install, start, upgrade and purge the native one in a copy of this system, install
@@ -37,7 +37,11 @@ const CARGO_DEB: &str = "3.8.0";
 
 impl Args {
     fn architectures(&self) -> BTreeSet<Arch> {
-        let wanted = if self.arch.is_empty() { &[Arch::Native] } else { &self.arch[..] };
+        let wanted = match (&self.arch[..], &*self.profile) {
+            ([], "dev") => &[Arch::Native],
+            ([], _) => &[Arch::Native, Arch::Arm64][..],
+            (given, _) => given,
+        };
         wanted.iter().map(|arch| arch.resolved()).collect()
     }
 }
@@ -276,12 +280,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arm_is_built_only_on_request() {
+    fn the_dev_profile_builds_for_arm_only_on_request() {
         let check = |profile: &str, given: &[Arch], expected: &[Arch]| {
             let args = Args { profile: profile.to_owned(), arch: given.to_vec(), check: false, strict: false };
             assert_eq!(args.architectures(), expected.iter().map(|arch| arch.resolved()).collect());
         };
-        check("release", &[], &[Arch::Native]);
+        check("release", &[], &[Arch::Native, Arch::Arm64]);
         check("release", &[Arch::Native], &[Arch::Native]);
         check("dev", &[], &[Arch::Native]);
         check("dev", &[Arch::Arm64], &[Arch::Arm64]);

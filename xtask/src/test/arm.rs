@@ -35,9 +35,20 @@ const SAMPLE: &[&str] = &[
 /// The prefix of the end-to-end tests that are compiled only for Arm.
 const OWN: &str = "e2e processor::";
 
-/// Returns true for the unit tests and the sample.
+/// These tests read socket options, of which qemu passes on only four bytes. Only the fast path uses those options.
+const BEYOND_THE_EMULATOR: &[&str] = &[
+    "dynomite_fastpath sys::tests::sockets_have_names_of_their_own",
+    "dynomite_fastpath sys::tests::tcp_counts_what_came",
+    "dynomite_fastpath sys::tests::written_bytes_are_counted_before_they_are_acknowledged",
+];
+
+/// Returns true for the unit tests that the emulator can run, and for the sample.
 pub fn is_default(test: &Test) -> bool {
-    test.program.name != E2E || SAMPLE.iter().chain([&OWN]).any(|prefix| test.id().starts_with(prefix))
+    let id = test.id();
+    match test.program.name == E2E {
+        true => SAMPLE.iter().chain([&OWN]).any(|prefix| id.starts_with(prefix)),
+        false => !BEYOND_THE_EMULATOR.contains(&&*id),
+    }
 }
 
 /// Fails for a prefix that matches no test: a renamed test would silently leave the sample.
