@@ -15,7 +15,6 @@
 //!   them first. More requests with the same command may follow at once.
 
 use dynomite_base::{MissedWrite, Moment};
-use dynomite_protocol::memcache::Decoder;
 use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::repair::Rewrite;
 use dynomite_protocol::resp::{replay, results, transaction};
@@ -32,7 +31,7 @@ use crate::coordinator::plan::suspects::Standing;
 use crate::coordinator::run::fan_out::PriorExecution;
 use crate::coordinator::run::gather::Leaders;
 use crate::coordinator::run::in_flight::{InFlight, Ticket};
-use crate::coordinator::run::{RequestState, decoded};
+use crate::coordinator::run::{RequestState, request_of};
 use crate::coordinator::split::fragments::{Join, join_mut};
 use crate::coordinator::{Coordinator, CoordinatorSettings};
 
@@ -105,7 +104,7 @@ pub(crate) struct AtLeader {
 
 impl AtLeader {
     pub fn of(request: &Request<'_>, settings: &CoordinatorSettings) -> AtLeader {
-        let tokens = request.keys().map(|key| settings.token(key).0).collect();
+        let tokens = request.keys().map(|key| token_of(settings, key)).collect();
         AtLeader { verb: request.command.verb, tokens }
     }
 }
@@ -221,11 +220,11 @@ impl Coordinator {
             self.wait_at(target.peer, parent, client, &frame, now, effects);
             return self.buffers.keep(frame);
         }
-        let (client, mut frame, mut decoder) = (led.client, self.buffers.empty(), Decoder::default());
-        let Some(request) = decoded(&led.frame, &mut decoder) else { return };
+        let (client, mut frame) = (led.client, self.buffers.empty());
+        let Some(request) = request_of(&led.frame) else { return };
         replay::first(&request, position, count, &mut frame);
         let context = self.fragment_context(Some(parent), FIRST as usize, client, ConsistencyLevel::DcOne);
-        if let Some(request) = decoded(&frame, &mut decoder) {
+        if let Some(request) = request_of(&frame) {
             self.dispatch(&request, Plan::of(target), None, context, now, effects);
         }
         self.buffers.keep(frame);
@@ -258,17 +257,18 @@ impl Coordinator {
         // better than to reject requests until it is back.
         // A transaction that is aborted has not been executed: the datastore may be out of memory.
         let fault = Fault::of_reply(&reply);
-        let is_silent = fault.is_some_and(|fault| !fault.is_unsent());
         let is_refused = fault.is_some() || reply.frame.starts_with(b"-EXECABORT");
         // While a client waits nothing is written, and an element that was popped for a disconnected client is put back.
         // A hint would let the leader copy the key from a replica that is behind it, with elements that others have got.
-        if !led.is_blocking && is_silent {
+        if !led.is_blocking && fault.is_some_and(|fault| !fault.is_unsent()) {
             let silent = &led.candidates[led.tried - 1];
             missed::count(silent, MissedWrite::timeout, &led.frame, &self.stats, effects);
         }
         if is_refused && led.tried < led.candidates.len() {
-            let is_once = decoded(&led.frame, &mut Decoder::default()).is_some_and(|request| replay::is_once(&request));
-            if is_once && is_silent {
+            // Removing something twice is harmless, unlike most that a transaction or script may do.
+            let is_once = request_of(&led.frame)
+                .is_some_and(|request| replay::is_script(&request) || request.command.is_transaction());
+            if is_once && fault.is_some_and(|fault| !fault.is_unsent()) {
                 led.in_doubt.push(led.candidates[led.tried - 1].peer);
             }
             return self.ask_leader(parent, now, effects);
@@ -293,8 +293,8 @@ impl Coordinator {
             }
         }
         let Some(led) = led_mut(&mut self.flight.tickets, parent) else { return };
-        let (client, level, mut frame, mut decoder) = (led.client, led.level, self.buffers.empty(), Decoder::default());
-        let Some(request) = decoded(&led.frame, &mut decoder) else { return };
+        let (client, level, mut frame) = (led.client, led.level, self.buffers.empty());
+        let Some(request) = request_of(&led.frame) else { return };
         let has_effect = !reply.is_error || replay::is_script(&request);
         let vote = if has_effect { replay::replay(&request, reply.frame, &mut frame) } else { None };
         let answer = results::answer(&request, reply.frame);
@@ -326,8 +326,8 @@ impl Coordinator {
     fn replay(&mut self, parent: Ticket, frame: &[u8], vote: &[u8], now: Moment, effects: &mut impl Effects) {
         let Some(led) = led_mut(&mut self.flight.tickets, parent) else { return };
         let (client, level, leader) = (led.client, led.level, led.candidates[led.tried - 1].peer);
-        let (in_doubt, mut decoder) = (led.in_doubt.clone(), Decoder::default());
-        let Some(request) = decoded(frame, &mut decoder) else { return };
+        let in_doubt = led.in_doubt.clone();
+        let Some(request) = request_of(frame) else { return };
         // Where one reply is sufficient, the client already has it.
         let parent = Some(parent).filter(|_| level != ConsistencyLevel::DcOne);
         let context = self.fragment_context(parent, FIRST as usize + 1, client, level);
@@ -366,7 +366,7 @@ impl Coordinator {
             // SET, which the leader does not execute first, must not overtake SET with NX either.
             _ => Some(request.command.verb).filter(|_| replay::is_needed(request)),
         };
-        let tokens: SmallVec<[u32; 4]> = request.keys().map(|key| self.settings.token(key).0).collect();
+        let tokens: SmallVec<[u32; 4]> = request.keys().map(|key| token_of(&self.settings, key)).collect();
         // A script without keys may use any.
         let concerns = |one: &&AtLeader| {
             tokens.is_empty() || one.tokens.is_empty() || one.tokens.iter().any(|token| tokens.contains(token))
@@ -385,6 +385,10 @@ pub(crate) fn led_mut(in_flight: &mut InFlight<RequestState>, parent: Ticket) ->
         Join::Led(led) => Some(led),
         _ => None,
     }
+}
+
+fn token_of(settings: &CoordinatorSettings, key: &[u8]) -> u32 {
+    settings.token(key).0
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! Owns: which replicas are counted. A node that hands a write on in its datacenter counts the replicas there itself.
 
 use dynomite_base::{MissedWrite, Stat, Stats};
-use dynomite_protocol::{Fault, Refusal, Reply, memcache};
+use dynomite_protocol::{Fault, Refusal, Reply};
 use smallvec::SmallVec;
 
 use crate::coordinator::effects::{Ask, Effects};
@@ -28,7 +28,7 @@ impl Applied {
         stats: &Stats,
         effects: &mut impl Effects,
     ) {
-        if reply.is_error || memcache::replay::lacks_item(frame, reply.frame) {
+        if reply.is_error {
             self.errors.push(number);
         } else {
             self.by_any = true;
