@@ -95,6 +95,8 @@ fn a_dead_host_is_replaced_by_two_commands_under_load() {
     let returned = site.start_node(dead);
     until("the old host serves nothing", || returned.log().contains("has no member with this node's certificate"));
     assert!(run(&site.file(dead), "admin readyz", 1).contains("the cluster refuses this node"));
+    let findings = run(&site.file(dead), "admin check", 1);
+    assert!(findings.contains("has replaced this node") && findings.matches("PROBLEM").count() == 1, "{findings}");
     assert_has(&mut site.client(hosts[2]), written);
 }
 

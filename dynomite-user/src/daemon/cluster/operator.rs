@@ -72,8 +72,8 @@ impl Sections for Cluster {
         for refusal in self.control.members.verifier.refusals(self.clock.now()) {
             refusals.entry(refusal.address).or_insert(refusal.mismatch);
         }
-        if !refusals.is_empty() {
-            let is_excluded = self.control.fence.is_excluded();
+        let is_excluded = self.control.fence.is_excluded();
+        if is_excluded || !refusals.is_empty() {
             section.gauge("excluded", "1 while the cluster refuses this node", is_excluded.into());
             section.gauge("mismatches", "nodes with which links are refused in the handshake", refusals.len() as u64);
         }
