@@ -2,6 +2,8 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use dynomite_tests::need::{need, skip, target, tools};
 use dynomite_tests::{Cluster, Node, Shape, Value, until};
@@ -48,7 +50,16 @@ fn the_page_shows_the_cluster() {
     });
     let addresses = cluster.members.iter().map(|member| member.node.peer_address().to_string());
     let texts = ["dc0/rack0", "normal", hot, "large"].map(str::to_owned);
-    check_page(browser, &cluster.members[0].node, addresses.chain(texts));
+    // A key is listed only while it is hot, and a browser can take long to start.
+    std::thread::scope(|scope| {
+        let (_checking, ended) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            while ended.recv_timeout(Duration::from_millis(100)) == Err(RecvTimeoutError::Timeout) {
+                (0..100).for_each(|_| _ = client.ask(&format!("GET {hot}")));
+            }
+        });
+        check_page(browser, &cluster.members[0].node, addresses.chain(texts));
+    });
 }
 
 #[test]
