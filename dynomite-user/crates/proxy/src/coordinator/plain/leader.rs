@@ -104,7 +104,7 @@ pub(crate) struct AtLeader {
 
 impl AtLeader {
     pub fn of(request: &Request<'_>, settings: &CoordinatorSettings) -> AtLeader {
-        let tokens = request.keys().map(|key| token_of(settings, key)).collect();
+        let tokens = request.keys().map(|key| settings.token(key).0).collect();
         AtLeader { verb: request.command.verb, tokens }
     }
 }
@@ -366,7 +366,7 @@ impl Coordinator {
             // SET, which the leader does not execute first, must not overtake SET with NX either.
             _ => Some(request.command.verb).filter(|_| replay::is_needed(request)),
         };
-        let tokens: SmallVec<[u32; 4]> = request.keys().map(|key| token_of(&self.settings, key)).collect();
+        let tokens: SmallVec<[u32; 4]> = request.keys().map(|key| self.settings.token(key).0).collect();
         // A script without keys may use any.
         let concerns = |one: &&AtLeader| {
             tokens.is_empty() || one.tokens.is_empty() || one.tokens.iter().any(|token| tokens.contains(token))
@@ -385,10 +385,6 @@ pub(crate) fn led_mut(in_flight: &mut InFlight<RequestState>, parent: Ticket) ->
         Join::Led(led) => Some(led),
         _ => None,
     }
-}
-
-fn token_of(settings: &CoordinatorSettings, key: &[u8]) -> u32 {
-    settings.token(key).0
 }
 
 #[cfg(test)]
