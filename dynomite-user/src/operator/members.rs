@@ -70,9 +70,18 @@ pub async fn examine_departure(words: &[String], flags: Flags, (host, port, _): 
     if name == "remove" { confirm_removal(&members, &departing, flags) } else { Ok(()) }
 }
 
+/// Returns true if another member reaches this node and still has it in its ring.
+async fn is_in_a_ring(host: &str, port: u16) -> bool {
+    let members = status::survey(host, port, false).await.unwrap_or_default();
+    let Some(own) = members.iter().find(|member| member.is_asked).map(MemberRow::address) else { return false };
+    let reports = members.iter().filter(|member| !member.is_asked).filter_map(|member| member.report.as_ref());
+    reports.flat_map(|report| &report.ring).any(|one| one.member.up && one.member.address == own)
+}
+
 /// Waits for the end of `leave`.
 pub async fn until_left(flags: Flags, (host, port, _): Target<'_>) -> ExitCode {
     const PERIOD: Duration = Duration::from_millis(100);
+    const NEWS_TIME: Duration = Duration::from_secs(20);
     let state = async || {
         let state = status::server(host, port).await?.state;
         let jobs: Vec<api::Job> = status::document(host, port, "/v1/jobs").await?;
@@ -84,6 +93,15 @@ pub async fn until_left(flags: Flags, (host, port, _): Target<'_>) -> ExitCode {
         match state().await.ok_or_else(|| format!("{host}:{port} no longer answers")) {
             Err(why) => return fail(UNREACHED, &why),
             Ok((state, _)) if state == "LEFT" => {
+                // A node that stops before the members know would remain a member that is down.
+                let known = async {
+                    while is_in_a_ring(host, port).await {
+                        tokio::time::sleep(PERIOD).await;
+                    }
+                };
+                if tokio::time::timeout(NEWS_TIME, known).await.is_err() {
+                    say(flags, "Some members still list the node. First run `dynomite admin check` at a member.");
+                }
                 say(flags, "The node has left. Stop it, and disable its service.");
                 return ExitCode::SUCCESS;
             }
