@@ -97,6 +97,15 @@ impl Scene {
         facts
     }
 
+    /// Returns the fields of a node that is not ready.
+    pub fn fields_in_standby(&self) -> Facts {
+        self.node().get("/state/standby");
+        let facts = self.fields(&["/v1/server".to_owned()]);
+        self.node().get("/state/normal");
+        until("the node serves again", || self.node().client().ask("SET k v") == Value::ok());
+        facts
+    }
+
     pub fn metrics(&self) -> Facts {
         let mut facts = Facts::default();
         facts.add_metrics(&self.get("/metrics"));

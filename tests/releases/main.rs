@@ -73,6 +73,9 @@ fn check_scene(scene: &Scene, release: &str, fixture: &str) {
     if scene.is_new && !has_own_facts {
         missing.leave_out(PLAIN_EVENTS);
     }
+    if fixture.ends_with("fields.txt") && !fixture.contains("kernel") {
+        missing.tick_off(&scene.fields_in_standby());
+    }
     holds_within(TIMEOUT, || {
         scene.load();
         observed = if fixture.ends_with("metrics.txt") { scene.metrics() } else { scene.fields(&paths) };
