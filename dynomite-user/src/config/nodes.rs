@@ -8,7 +8,6 @@ use std::net::IpAddr;
 
 use dynomite_base::{ConfiguredAddress, HostPort};
 use dynomite_cluster::{Seed, SeedProvider};
-use dynomite_protocol::Protocol;
 
 use super::problem::Problem;
 use super::{Config, ConfiguredDatastore, Replication};
@@ -47,12 +46,10 @@ fn is_same(one: &ConfiguredAddress, other: &ConfiguredAddress) -> bool {
 
 /// The requirements of `replication: log`.
 pub fn log(config: &Config, line: LineOf<'_>, problems: &mut Vec<Problem>) {
-    let reasons = [
-        (config.protocol != Protocol::Resp, "directive \"replication\": log needs Redis or Valkey"),
-        (config.read_repairs_enabled, "directive \"replication\": log replaces read_repairs_enabled; remove that"),
-    ];
-    let applying = reasons.into_iter().filter(|(applies, _)| *applies && config.replication == Replication::Log);
-    problems.extend(applying.map(|(_, text)| Problem { line: line("replication"), text: text.to_owned() }));
+    if config.read_repairs_enabled && config.replication == Replication::Log {
+        let text = "directive \"replication\": log replaces read_repairs_enabled; remove that".to_owned();
+        problems.push(Problem { line: line("replication"), text });
+    }
 }
 
 /// The provider of more seeds, and what it needs.

@@ -21,11 +21,11 @@ use dynomite_base::lock;
 use dynomite_log::{Limits, Settings};
 use dynomite_mode::{Follower, LogView, ModeEnvironment, NodeOfLog, Note, Start, WriterThread};
 use dynomite_proxy::connection::perform::IoSettings;
-use dynomite_replication::MemberJobs;
+use dynomite_replication::{Duplex, MemberJobs};
 use dynomite_state::{Phase, WriteTracker};
 
 use super::cluster::Cluster;
-use super::state_file;
+use super::{conversation, state_file};
 use crate::config::{Config, Replication};
 use crate::log_writer::{Command, Options, Prepared};
 use node::{ConnectedNode, answer};
@@ -45,7 +45,7 @@ pub struct LogStart {
 pub struct LogThread {
     /// `None` until the log is chosen.
     writer: Arc<Mutex<Option<JoinHandle<()>>>>,
-    scripts: SavedScripts,
+    scripts: Option<SavedScripts>,
     pub shown: Arc<ShownLog>,
     /// The node has started without a mode. If it chooses plain replication, this thread examines the datastore.
     pub chooses: bool,
@@ -93,6 +93,7 @@ impl ModeEnvironment for Cluster {
         let config = &self.config;
         Settings {
             cluster: crc32fast::hash(config.cluster_name.as_deref().unwrap_or_default().as_bytes()),
+            protocol: config.protocol,
             databases: config.served_databases(),
             has_default_databases: config.databases.is_none() && config.served_databases().count > 1,
             partitioner: config.partitioner.clone(),
@@ -102,6 +103,11 @@ impl ModeEnvironment for Cluster {
             adopts_keys: config.replication == Replication::Log,
             ..Settings::default()
         }
+    }
+
+    fn datastore_stream(&self) -> io::Result<Box<dyn Duplex>> {
+        // memcached says nothing while it passes over expired items.
+        conversation::datastore_stream(&self.config, &self.config.datastore.address, Duration::from_secs(60))
     }
 
     fn workers(&self) -> usize {
@@ -190,15 +196,19 @@ impl WriterThread for Writers {
     }
 
     fn merge_own_keys(&mut self, is_certain: bool) {
-        own_keys::merge(self.cluster.clone(), self.view.clone(), is_certain);
+        if !self.cluster.has_memcached() {
+            own_keys::merge(self.cluster.clone(), self.view.clone(), is_certain);
+        }
     }
 
     fn begin_alone(&mut self) {
-        lone_note::begin(&self.cluster);
+        if !self.cluster.has_memcached() {
+            lone_note::begin(&self.cluster);
+        }
     }
 
     fn has_begun_alone(&mut self) -> Option<bool> {
-        lone_note::has_begun_alone(&self.cluster)
+        if self.cluster.has_memcached() { Some(false) } else { lone_note::has_begun_alone(&self.cluster) }
     }
 
     fn end_alone(&mut self) {
@@ -211,7 +221,8 @@ impl LogThread {
         let LogStart { prepared, io, jobs, fills, start } = start;
         let (chooses, view) = (cluster.control.replication.mode.phase() == Phase::Undecided, LogView::default());
         let shown = ShownLog { cluster: cluster.clone(), status: view.status.clone(), nodes: view.nodes.clone() };
-        let scripts = SavedScripts::start(cluster.clone()).context("cannot start the thread that saves scripts")?;
+        let scripts = (!cluster.has_memcached()).then(|| SavedScripts::start(cluster.clone()));
+        let scripts = scripts.transpose().context("cannot start the thread that saves scripts")?;
         let log = LogThread { writer: Arc::default(), scripts, shown: Arc::new(shown), chooses };
         let follower = Follower::new(cluster.clone(), jobs, view.clone(), start, fills);
         let mut writers =
@@ -229,7 +240,7 @@ impl LogThread {
         lock(&self.writer).take().into_iter().for_each(|thread| _ = thread.join());
         let control = &self.shown.cluster.control;
         if control.replication.mode.has_log() && control.requests.scripts().has_changes() {
-            self.scripts.save();
+            self.scripts.iter().for_each(|scripts| _ = scripts.save());
         }
     }
 }

@@ -52,7 +52,6 @@ fn fills_at_start(config: &Config, options: &RunOptions) -> bool {
 /// Returns true if the configuration lets the node change between plain replication and the log.
 fn may_switch(config: &Config, options: &RunOptions) -> bool {
     config.replication == Replication::Auto
-        && config.protocol == Protocol::Resp
         && !options.embedded_datastore
         && !config.read_repairs_enabled
         && options.admin_operation == 0
@@ -60,9 +59,9 @@ fn may_switch(config: &Config, options: &RunOptions) -> bool {
 
 fn configured_mode(config: &Config, options: &RunOptions) -> anyhow::Result<Configured> {
     Ok(match config.replication {
-        Replication::Plain if config.protocol == Protocol::Resp && !options.embedded_datastore => Configured::Plain,
+        Replication::Plain if !options.embedded_datastore => Configured::Plain,
         Replication::Log if options.embedded_datastore => {
-            bail!("replication: log needs Redis or Valkey, not the embedded datastore")
+            bail!("replication: log needs Redis, Valkey or memcached, not the embedded datastore")
         }
         Replication::Log => Configured::Log,
         Replication::Auto if may_switch(config, options) => Configured::Auto,

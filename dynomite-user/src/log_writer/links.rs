@@ -33,7 +33,7 @@ const SECOND_DIAL: Duration = Duration::from_millis(300);
 /// Only a relay or a node of the oldest version gets so far, because writes otherwise wait for a congested link.
 const UNSENT_MAX: usize = 640 << 20;
 /// The tokens below this one belong to the waker and the datastore.
-pub const FIRST_TOKEN: usize = 2;
+pub const FIRST_TOKEN: usize = 3;
 
 struct Link {
     pipe: Pipe,

@@ -5,6 +5,7 @@ mod ending;
 mod files;
 mod handle;
 mod links;
+mod listing;
 mod original;
 mod pipe;
 mod station;
@@ -35,6 +36,7 @@ type Key = Box<[u8]>;
 
 const WAKER: Token = Token(0);
 const DATASTORE: Token = Token(1);
+const LISTING: Token = Token(2);
 /// The interval for dialling, and for looking at the members and at the node's state.
 const MAINTENANCE: Duration = Duration::from_millis(25);
 const DATASTORE_REDIAL: Duration = Duration::from_millis(50);
@@ -79,6 +81,7 @@ struct Thread {
     surroundings: Box<dyn Surroundings>,
     links: Links,
     datastore: Option<Pipe>,
+    listing: Option<Pipe>,
     dials_datastore_at: Moment,
     /// The numbers of the batches that `Options::writes` counts.
     tracked: VecDeque<u64>,
@@ -116,6 +119,7 @@ impl Thread {
             surroundings,
             links: Links::default(),
             datastore: None,
+            listing: None,
             dials_datastore_at: Moment(0),
             tracked: VecDeque::new(),
             claim: None,
@@ -163,11 +167,13 @@ impl Thread {
             match event.token() {
                 WAKER => {}
                 DATASTORE => self.read_datastore(is_closed),
+                LISTING => self.read_listing(),
                 Token(token) => _ = self.links.on_event(token - FIRST_TOKEN, is_closed, &mut self.writer, self.now),
             }
         }
         if has_more {
             self.read_datastore(true);
+            self.read_listing();
             for index in self.links.readable() {
                 self.links.on_event(index, true, &mut self.writer, self.now);
             }
@@ -191,7 +197,8 @@ impl Thread {
         if let Some((_, done)) = self.copying.take_if(|(keys, _)| !self.writer.wants_any(keys)) {
             let _ = done.send(());
         }
-        let has_replies = self.datastore.as_ref().is_some_and(|pipe| pipe.is_readable && pipe.is_established);
+        let has_replies =
+            self.datastore.iter().chain(&self.listing).any(|pipe| pipe.is_readable && pipe.is_established);
         match () {
             () if self.end_timer.is_due(&self.writer) => Step::LogEnds,
             () if self.is_stopping && self.stage == Stage::Closed => Step::NodeStops,
@@ -398,6 +405,9 @@ impl Thread {
         }
         if is_lost {
             self.lose_datastore();
+        }
+        if output.lists_keys {
+            self.begin_listing();
         }
         let has_lost_link = self.links.send(output.messages, &mut self.writer, self.now);
         output.observations.into_iter().for_each(|observation| self.surroundings.observe(observation));

@@ -26,7 +26,7 @@ use dynomite_protocol::resp::head::{ValueHead, number};
 use dynomite_protocol::resp::scan::ReplyScanner;
 use dynomite_protocol::resp::state::{EXEC, MULTI};
 use dynomite_protocol::resp::{encode, transaction};
-use dynomite_protocol::{Database, Databases, Flags, Refusal, Request, Scanned};
+use dynomite_protocol::{Database, Databases, Flags, Refusal, Request, Scanned, memcache};
 
 use crate::settings::Names;
 use rereads::Rereads;
@@ -34,9 +34,12 @@ use sets::Sets;
 use stages::{Staged, Stages};
 use texts::{Texts, is_eval};
 
-/// Passes each request to `act`, up to the first invalid one.
+/// Passes each request to `act`, up to the first invalid one. The first byte tells the protocols apart.
 pub fn each_request(frames: &[u8], act: impl FnMut(&Request<'_>)) {
-    transaction::each(frames, act);
+    match frames.first() {
+        None | Some(b'*') => _ = transaction::each(frames, act),
+        Some(_) => memcache::decode::each(frames, act),
+    }
 }
 
 /// Iterates over the complete values at the start of some bytes. Commands are values, too.
@@ -275,6 +278,11 @@ impl Batch {
     /// Returns true if the datastore gets all commands that were pushed, and no others.
     fn is_sent_as_pushed(&self) -> bool {
         self.refusals.is_empty() && self.selections.is_empty()
+    }
+
+    /// Returns the commands for memcached's driver, which needs no transaction and answers all of them at once.
+    pub fn take_commands(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.commands)
     }
 
     pub fn send(&mut self, out: &mut Vec<u8>) {

@@ -10,7 +10,6 @@ use dynomite_protocol::Database;
 use dynomite_ring::{PeerId, TokenSet};
 use serde::{Deserialize, Serialize};
 
-pub use crate::effect::forms::needs_leader;
 use crate::position::Vector;
 use crate::version::Version;
 pub use crate::waiters::{is_pop, sources};
@@ -49,7 +48,7 @@ pub struct Call {
     /// A replica may have executed the call in vain. It may now keep a datastore busy until its deadline, and only replicas
     /// without void writes confirm it.
     pub is_repeated: bool,
-    /// Requests in RESP. A transaction runs from MULTI to EXEC, and has one reply.
+    /// Requests in the clients' protocol. A transaction runs from MULTI to EXEC, and has one reply.
     pub frames: Bytes,
     /// The guards from the replies to WATCH. With them, `frames` is one transaction.
     pub guards: Vec<Guard>,
@@ -161,7 +160,7 @@ impl Guard {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replies {
-    /// One reply for each request.
+    /// One reply in RESP for each request. See `memcached::reply_for_client`.
     pub frames: Bytes,
     pub guards: Vec<Guard>,
     /// The datastore of the client's node lacks these writes until a barrier at `Level::One` has ended.

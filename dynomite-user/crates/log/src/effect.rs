@@ -27,8 +27,11 @@ pub use streams::consumers;
 pub const UNPROBED: i64 = -3;
 pub const ABSENT: i64 = -2;
 
-/// The function libraries are merged and copied as if they were the value of this key.
+/// The function libraries are merged and copied as if they were the value of this key. With memcached it has the time of
+/// the last delayed flush.
 pub const FUNCTIONS: &[u8] = b"\0dyn_o_mite:functions";
+/// The first byte of the value of a memcached item. No dump of Redis begins with it, so no conversion changes such a value.
+pub const ITEM_FORMAT: u8 = 0xe1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
@@ -102,6 +105,20 @@ impl Head {
         let mut command = Vec::new();
         encode::command(words, &mut command);
         self.write(&command, out);
+    }
+}
+
+pub fn write_flush(out: &mut Vec<u8>) {
+    Head { key_at: 0, ..Head::of(Kind::Flush) }.write_words(&[b"FLUSHDB", b"ASYNC"], out);
+}
+
+/// `deadline` is a result of a probe.
+pub fn write_deadline(head: Head, key: &[u8], deadline: i64, out: &mut Vec<u8>) {
+    let head = Head { deadline: u64::try_from(deadline).ok(), ..head };
+    match deadline {
+        ABSENT => Head::of(Kind::Overwrite).write_words(&[b"DEL", key], out),
+        ..0 => head.write_words(&[b"PERSIST", key], out),
+        _ => head.write_words(&[b"PEXPIREAT", key, deadline.to_string().as_bytes()], out),
     }
 }
 

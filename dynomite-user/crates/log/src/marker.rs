@@ -8,6 +8,9 @@ use crate::entry::{Entry, Term};
 use crate::position::{GENERATION, NodeId, Origin, Vector};
 
 const VERSION: u8 = 1;
+/// The start of the field with the keys of a shard's last batch, and its value if that batch may have written any key.
+pub const WRITTEN: &[u8] = b"written:";
+pub const ANY_KEY_WRITTEN: &[u8] = b"0$-1\r\n";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marker {
@@ -100,8 +103,9 @@ pub struct Place {
 impl Place {
     pub fn of(tokens: &TokenSet) -> Place {
         let ranges: Vec<String> = tokens.ranges().iter().map(|(first, last)| format!("{first}-{last}")).collect();
-        let [written, recorded] = ["written", "recorded"].map(|name| format!("{name}:{:016x}", tokens.id()));
-        Place { field: ranges.join(",").into_bytes(), written: written.into_bytes(), recorded }
+        let id = format!("{:016x}", tokens.id());
+        let (written, recorded) = ([WRITTEN, id.as_bytes()].concat(), format!("recorded:{id}"));
+        Place { field: ranges.join(",").into_bytes(), written, recorded }
     }
 }
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use dynomite_protocol::Database;
 use serde::{Deserialize, Serialize};
 
-use crate::effect::forms::write_flush;
+use crate::effect::write_flush;
 use crate::effect::{Effect, FUNCTIONS, Kind, move_into};
 use crate::entry::Entry;
 use crate::key_table::{KeyTable, Part};

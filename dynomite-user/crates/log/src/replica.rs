@@ -39,6 +39,7 @@ mod audit;
 mod backlog;
 mod batches;
 mod bridge;
+mod cache;
 mod copying;
 mod delivery;
 mod derived;

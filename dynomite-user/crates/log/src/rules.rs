@@ -109,6 +109,8 @@ pub enum Rule {
     Bridge,
     /// A write that reduced writes overrule is reported as a loss.
     Overruled,
+    /// A cache deletes the items of which no replica has a certain value.
+    CacheDoubt,
 }
 
 #[cfg(feature = "testing")]

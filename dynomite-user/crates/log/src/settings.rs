@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::notifications::OWN_KEYS;
-use dynomite_protocol::{Database, Databases};
+use dynomite_protocol::{Database, Databases, Protocol};
 use dynomite_ring::{Partitioner, Token, TokenSet};
 
 use crate::position::Vector;
@@ -23,6 +23,7 @@ pub struct Limits {
 pub struct Settings {
     /// A checksum of the cluster's name.
     pub cluster: u32,
+    pub protocol: Protocol,
     pub databases: Databases,
     /// The configuration does not say how many databases are served, so `ONLY_FIRST_DATABASE` counts.
     pub has_default_databases: bool,
@@ -57,6 +58,7 @@ impl Default for Settings {
     fn default() -> Settings {
         Settings {
             cluster: 0,
+            protocol: Protocol::Resp,
             databases: Databases::default(),
             has_default_databases: false,
             partitioner: Partitioner::default(),
@@ -77,6 +79,11 @@ impl Default for Settings {
 }
 
 impl Settings {
+    #[inline]
+    pub fn has_memcached(&self) -> bool {
+        self.protocol == Protocol::Memcache
+    }
+
     /// Returns the database of the writer's own keys. Clients see none of them, because it is not served.
     pub fn own_database(&self) -> u32 {
         if self.databases.first == 15 { 14 } else { 15 }

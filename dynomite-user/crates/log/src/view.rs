@@ -60,6 +60,8 @@ pub struct View {
     pub misses_neighbour: bool,
     /// The node has no other replica. Then every key of the datastore belongs to this one, whatever its token is.
     pub is_alone: bool,
+    /// The datastore is a memcached that refuses `flush_all`.
+    pub forbids_flush: bool,
     /// This replica's share of `Limits::memory`.
     pub bytes_max: usize,
     /// The number of this node's replicas that share `Settings::keys_per_second`.
@@ -107,6 +109,11 @@ impl View {
     pub fn holds(&self, key: &[u8]) -> bool {
         (self.is_alone || key == FUNCTIONS || self.is_in_range(key))
             && self.settings.databases.contains(Database::of_name(key).0)
+    }
+
+    /// Returns true if one command deletes the keys of this shard, and no others.
+    pub fn can_flush_at_once(&self) -> bool {
+        self.is_alone && !self.forbids_flush
     }
 
     /// Returns the other replicas of the shard.

@@ -5,7 +5,7 @@
 //! | `partition` | creates, divides and forgets shards |
 //! | `calls`, `scatter` | passes each call to its shards, and joins their answers |
 //! | `censuses` | counts the replicas that have a client's writes |
-//! | `links`, `datastore` | passes messages and replies to their shards |
+//! | `links`, `datastore`, `memcached` | passes messages and replies to their shards |
 //! | `versions` | announces the version of the log's forms, and follows that of the cluster |
 //! | `lifecycle`, `ending` | stops, moves, and gives up the log |
 //!
@@ -24,6 +24,7 @@ mod datastore;
 mod ending;
 mod lifecycle;
 mod links;
+mod memcached;
 mod partition;
 mod scatter;
 mod versions;
@@ -40,6 +41,7 @@ use crate::call::{Caller, Outcome};
 use crate::context::Context;
 use crate::fault::NodeFacts;
 use crate::members::Ring;
+use crate::memcached::Driver;
 use crate::message::Envelope;
 use crate::observation::Observation;
 use crate::position::NodeId;
@@ -63,6 +65,8 @@ pub struct Output {
     /// Close the connection to the datastore, and call `Writer::on_datastore_lost`.
     pub closes_datastore: bool,
     pub to_datastore: Vec<u8>,
+    /// Send `memcached::LIST_KEYS` on a new connection to the datastore, which replaces the last such one. See `Writer::on_listing`.
+    pub lists_keys: bool,
     /// Each with the node to whose link it is written.
     pub messages: Vec<(NodeId, Envelope)>,
     pub answers: Vec<(Caller, Outcome)>,
@@ -93,6 +97,7 @@ pub struct Writer {
     links: links::Links,
     versions: Negotiation,
     datastore: datastore::Datastore,
+    memcached: Option<Box<Driver>>,
     /// `Some`: the log ends. The flag is true once the workers make no more calls.
     ends: Option<bool>,
     out: Output,
@@ -104,6 +109,7 @@ impl Writer {
         let (shards, partition, calls, censuses, links, datastore, ends, out) = Default::default();
         let versions = Negotiation::new(settings.version_max);
         Writer {
+            memcached: settings.has_memcached().then(|| Box::new(Driver::new(seed))),
             cx: Context::new(settings, id, seed),
             shards,
             partition,
@@ -276,6 +282,7 @@ impl Writer {
         }
         self.advance_censuses();
         self.ask_for_positions();
+        self.send_to_memcached();
         self.tell_ending();
         self.tell_acceptance();
         self.take_output()
@@ -314,7 +321,8 @@ impl Writer {
     /// Returns when `advance` must be called without an event.
     pub fn wakes_at(&self) -> Moment {
         let censuses = self.censuses.iter().map(censuses::OpenCensus::wakes_at);
-        self.shards.values().map(|shard| shard.wakes_at).chain(censuses).min().unwrap_or(Moment(u64::MAX))
+        let others = censuses.chain(self.memcached.as_ref().and_then(|driver| driver.wakes_at()));
+        self.shards.values().map(|shard| shard.wakes_at).chain(others).min().unwrap_or(Moment(u64::MAX))
     }
 
     /// Returns true if clients may read this node's datastore.

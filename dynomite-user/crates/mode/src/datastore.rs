@@ -2,12 +2,14 @@
 
 use std::io;
 
+use dynomite_log::memcached::POSITIONS;
 use dynomite_log::{ONLY_FIRST_DATABASE, Settings};
 use dynomite_replication::Conversation;
 use dynomite_replication::healing::required_commands::is_denial;
 use dynomite_state::Rule;
 
 use crate::environment::ModeEnvironment;
+use crate::memcached;
 
 pub const HAD_KEYS: &str = "the datastore had keys before the log";
 /// The commands that the log needs, apart from those of clients.
@@ -23,11 +25,21 @@ pub enum Content {
     Keys,
     /// The node has left a log by an order or among few members, so the others may still have that log.
     Left,
-    /// The datastore is empty, and refuses a command that the log needs.
+    /// The datastore refuses a command that the log needs. It is empty, or a memcached.
     Unsuited(String),
 }
 
 pub fn content(cluster: &dyn ModeEnvironment) -> io::Result<Content> {
+    if cluster.has_memcached() {
+        let server = memcached::server(cluster)?;
+        return Ok(match server.refusal {
+            Some(why) => Content::Unsuited(why),
+            None if memcached::has(cluster, memcached::LEFT)? => Content::Left,
+            None if memcached::has(cluster, POSITIONS)? => Content::Logged,
+            None if server.items > 0 => Content::Keys,
+            None => Content::Empty,
+        });
+    }
     let (mut datastore, settings) = (cluster.datastore()?, cluster.log_settings());
     let keys = ask(&mut datastore, "DBSIZE")?;
     let has_other_keys = datastore.used_databases().is_ok_and(|used| used.len() > 1);
@@ -44,6 +56,9 @@ pub fn content(cluster: &dyn ModeEnvironment) -> io::Result<Content> {
 
 /// Returns which of the commands that the log needs the datastore refuses.
 pub fn refusal(cluster: &dyn ModeEnvironment) -> io::Result<Option<String>> {
+    if cluster.has_memcached() {
+        return Ok(memcached::server(cluster)?.refusal);
+    }
     let (mut datastore, select) = (cluster.datastore()?, format!("SELECT {}", cluster.log_settings().own_database()));
     let refusal = |name: &str| Ok(Some(format!("the datastore refuses {name}")));
     match ask(&mut datastore, "DBSIZE")? {
@@ -88,6 +103,9 @@ fn left_key(settings: &Settings) -> String {
 
 /// Makes later starts find `Content::Left`.
 pub fn note_left(cluster: &dyn ModeEnvironment) -> io::Result<()> {
+    if cluster.has_memcached() {
+        return memcached::note(cluster, memcached::LEFT);
+    }
     own_database(cluster)?.0.ask(&["SET", &left_key(&cluster.log_settings()), "1"]).map(drop)
 }
 

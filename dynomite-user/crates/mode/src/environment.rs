@@ -4,7 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use dynomite_log::Settings;
-use dynomite_replication::ClusterEnvironment;
+use dynomite_protocol::Protocol;
+use dynomite_replication::{ClusterEnvironment, Duplex};
 
 use crate::node::NodeOfLog;
 
@@ -20,6 +21,13 @@ pub enum Note {
 pub trait ModeEnvironment: ClusterEnvironment {
     /// Returns the settings of the log that follow from the configuration.
     fn log_settings(&self) -> Settings;
+    /// Opens a connection to memcached for a reply that is too long to keep.
+    fn datastore_stream(&self) -> io::Result<Box<dyn Duplex>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    fn has_memcached(&self) -> bool {
+        self.settings().protocol == Protocol::Memcache
+    }
     fn workers(&self) -> usize;
     fn repairs_reads(&self) -> bool;
     /// Returns true if the first attempt to reach each member has ended.

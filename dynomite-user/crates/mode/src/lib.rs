@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `start` | decides from the configuration whether the node must choose at all |
 //! | `follower` | the thread that takes all further steps, and starts the writer |
-//! | `members`, `datastore` | find out how the other members replicate, and what the datastore has |
+//! | `members`, `datastore`, `memcached` | find out how the other members replicate, and what the datastore has |
 //! | `choice` | chooses at the start, and watches for a reason to leave the log |
 //! | `switch`, `comparison` | change a plain node to the log |
 //! | `rejoin` | takes a node that has become plain alone back to the choice |
@@ -21,6 +21,7 @@ mod datastore;
 mod environment;
 mod follower;
 mod members;
+mod memcached;
 mod node;
 mod plain;
 mod rejoin;

@@ -11,8 +11,8 @@ use dynomite_ring::{Node, Place};
 use dynomite_state::hints::written::FUNCTIONS_HINT;
 use dynomite_state::{Basis, Missed, MissingData, Replicates, Rule, UnknownCause};
 
-use crate::datastore;
 use crate::environment::ModeEnvironment;
+use crate::{datastore, memcached};
 
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -44,6 +44,7 @@ impl ToPlain {
         let (hints, place, now) = (&self.cluster.shared().hints, Arc::new(Place::of(node)), self.cluster.wall_millis());
         let Some(keys) = keys else { return hints.add([(place, Missed::Unknown(UnknownCause::MissedWrites))], now) };
         let key = |key: &[u8]| if key == FUNCTIONS { FUNCTIONS_HINT.into() } else { key.into() };
+        let keys = keys.filter(|key| *key != FUNCTIONS || !self.cluster.has_memcached());
         hints.add(keys.map(|one| (place.clone(), Missed::Key { key: key(one), is_certain: true })), now);
     }
 
@@ -53,7 +54,10 @@ impl ToPlain {
         if left == Left::Partial {
             let own = Arc::new(Place::of(self.cluster.topology().own()));
             shared.hints.add([(own, Missed::Unknown(UnknownCause::LostData))], self.cluster.wall_millis());
-            shared.lack(MissingData::Lost);
+            // That hint flushes a memcached, which then lacks nothing that could be copied.
+            if !self.cluster.has_memcached() {
+                shared.lack(MissingData::Lost);
+            }
         }
     }
 
@@ -67,6 +71,7 @@ impl ToPlain {
             true => tracing::warn!("the cluster has left the log and uses plain replication, because {why}"),
             false => tracing::info!("this node uses plain replication, because {why}"),
         }
+        let ended = ended.filter(|_| !cluster.has_memcached());
         if ended.is_some_and(|ended| ended.is_cut_off)
             && let Err(why) = absence::notice(cluster)
         {
@@ -104,6 +109,9 @@ impl ToPlain {
 
     /// Deletes the log's keys, and takes the recorder out of the function libraries.
     pub fn remove_traces(&self) -> io::Result<()> {
+        if self.cluster.has_memcached() {
+            return memcached::remove_traces(&*self.cluster);
+        }
         let (mut datastore, keys) = (self.cluster.datastore()?, self.settings.own_keys());
         let mut ask = |words: &[&[u8]]| datastore.send(words).and_then(|()| datastore.receive_frame());
         let is_selected = ask(&[b"SELECT", self.settings.own_database().to_string().as_bytes()])? == b"+OK\r\n";

@@ -6,7 +6,7 @@
 //! 3. The cluster waits briefly for a moment without hints, and otherwise takes a limited number into the log.
 //! 4. The first node pauses all writes, and checks with `DYNO_LOG` that every member is ready and has the same ring.
 //! 5. Each member writes the first marker, starts its writer, and holds its clients until the log has a leader.
-//! 6. A second comparison settles the remaining keys.
+//! 6. A second comparison settles the remaining keys. For memcached it is the only one.
 //!
 //! If one rack has the only copy and all other nodes are JOINING with empty datastores, the joining nodes write no
 //! marker. The log rebuilds their datastores, so hints do not matter and no comparison follows. Each node with data
@@ -26,6 +26,7 @@ use dynomite_state::{Phase, Replicates, Rule, Tolerance};
 use crate::choice::ring_objection;
 use crate::datastore::{self, own_database};
 use crate::environment::ModeEnvironment;
+use crate::memcached;
 use crate::plain::ToPlain;
 use crate::view::LogView;
 
@@ -173,7 +174,7 @@ impl<'a> Switch<'a> {
     /// A stale replica that leads the new log would spread its values. So one replica of each shard has the replicas repaired first.
     fn compares(&mut self, topology: &Topology) -> bool {
         let mode = &self.cluster.shared().mode;
-        is_first_replica(topology) && {
+        is_first_replica(topology) && !self.cluster.has_memcached() && {
             self.comparison.get_or_insert_with(|| mode.ask_for_comparison());
             mode.awaited_comparison().is_some()
         }
@@ -239,6 +240,9 @@ impl<'a> Switch<'a> {
         let write = || -> io::Result<()> {
             cluster.delete_log_files()?;
             self.to_plain.remove_traces()?;
+            if cluster.has_memcached() {
+                return memcached::enter(cluster, enters_with_data(cluster).then(|| [field.clone(), marker.clone()]));
+            }
             // The only rack has served all databases.
             let spares = has_replicas && datastore::has_foreign_databases(cluster)?;
             shared.mode.set_spares_databases(spares);

@@ -166,7 +166,7 @@ impl MemberJobs {
         // Where another rack has the keys, the neighbours copy them from there.
         let is_safe = is_forced || self.cluster.can_fetch(&topology);
         if let Some(node) = neighbours.find(is_read).filter(|_| !is_safe) {
-            let why = if topology.has_one_copy() { ONE_RACK } else { "copying them needs Redis, and no C node" };
+            let why = if topology.has_one_copy() { ONE_RACK } else { "copying needs Redis or the log, and no C node" };
             return Err(format!(
                 "{}:{} and others of rack {} would get the range of this node without its keys: {why}; `leave force` does it all the same",
                 node.host, node.port, own.rack
@@ -221,10 +221,8 @@ impl MemberJobs {
             return Err(ONE_RACK.to_owned());
         }
         if has_replicas && !self.cluster.can_fetch(&topology) {
-            return Err(
-                "the keys of other tokens come from other racks: this needs Redis, enable_gossip: true and no C node"
-                    .to_owned(),
-            );
+            let needs = "Redis or the log, enable_gossip: true and no C node";
+            return Err(format!("the keys of other tokens come from other racks: this needs {needs}"));
         }
         if self.cluster.shared().node.state() != NodeState::Normal {
             return Err(format!("this node is in the state {}, not NORMAL", self.cluster.shared().node.state()));

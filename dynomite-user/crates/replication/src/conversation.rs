@@ -238,7 +238,7 @@ impl Conversation {
     }
 
     /// Sends several commands of memcached, and returns the frames of their replies.
-    pub(crate) fn ask_memcached(&mut self, requests: &[Vec<u8>], expect: Expect) -> io::Result<Vec<Vec<u8>>> {
+    pub fn ask_memcached(&mut self, requests: &[Vec<u8>], expect: Expect) -> io::Result<Vec<Vec<u8>>> {
         requests.iter().for_each(|request| self.queue_frame(request, expect));
         (0..self.send_queued()?).map(|_| self.receive_of(expect, |frame| Ok(frame.to_vec()))).collect()
     }
@@ -327,8 +327,7 @@ pub fn send_greeting(stream: &mut dyn Duplex, protocol: Protocol, is_near: bool)
     let mut bytes = Vec::new();
     let (question, expect): (&[u8], _) = match protocol {
         Protocol::Resp => question(protocol),
-        // C nodes do not know `version`, and a node that is being warmed takes only writes.
-        Protocol::Memcache => (b"incr dyn_o_mite:greeting 0\r\n", Expect::Line),
+        Protocol::Memcache => (dynomite_protocol::memcache::GREETING, Expect::Line),
     };
     codec.codec.write_greeting(is_near, question.len(), expect, (), &mut bytes);
     bytes.extend_from_slice(question);

@@ -41,8 +41,8 @@ pub trait Environment: Sync {
     fn datastore(&self) -> io::Result<Conversation>;
     /// Connects to the peer ports of these nodes, to all at the same time.
     fn nodes(&self, nodes: &[(PeerId, &Node)]) -> Vec<io::Result<Conversation>>;
-    /// While the node has the log, only its writer may change the datastore. This lets it copy keys from another replica.
-    /// Returns false if a member has left the log, so that the copy might never be made.
+    /// While the node has the log, only its writer may change the datastore. This lets it copy keys from `source`, or to
+    /// all replicas if that is this node. Returns false if a member has left the log, so that the copy might never be made.
     fn copy_by_log(&self, _source: &Node, _keys: &[&Key]) -> bool {
         false
     }
@@ -133,8 +133,8 @@ pub trait ClusterEnvironment: Environment + Send {
 
     /// Returns true if another rack has the keys that this node may lack. C nodes do not take part in copying them.
     fn can_fetch(&self, topology: &Topology) -> bool {
-        let MemberSettings { has_redis, lacks_gossip, .. } = *self.member_settings();
-        has_redis && !lacks_gossip && !topology.has_one_copy() && !self.has_c_member(topology)
+        let can_copy = self.member_settings().has_redis || self.shared().mode.has_log();
+        can_copy && !self.member_settings().lacks_gossip && !topology.has_one_copy() && !self.has_c_member(topology)
     }
 
     /// Returns true if one rack has all data, and the nodes of all others are JOINING.

@@ -12,7 +12,10 @@ use dynomite_protocol::{Command, Flags, Keys, PopFrom, Replay, Request};
 use smallvec::SmallVec;
 
 use super::misses::{self, Evicting};
-use super::{ABSENT, Effect, Head, Kind, UNPROBED, Value, derived, fields, integer, removals, streams};
+use super::{
+    ABSENT, Effect, Head, Kind, UNPROBED, Value, derived, fields, integer, removals, streams, write_deadline,
+    write_flush,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
@@ -384,10 +387,6 @@ pub(super) fn list_end(is_head: bool) -> &'static [u8] {
     if is_head { b"1" } else { b"-1" }
 }
 
-pub fn write_flush(out: &mut Vec<u8>) {
-    Head { key_at: 0, ..Head::of(Kind::Flush) }.write_words(&[b"FLUSHDB", b"ASYNC"], out);
-}
-
 pub fn write_value(key: &[u8], deadline: i64, dump: Option<&[u8]>, out: &mut Vec<u8>) {
     Head::of(Kind::Overwrite).write(&Effect::restoring(&Database::FIRST.name(key), dump).command, out);
     if deadline >= 0 {
@@ -401,15 +400,6 @@ fn write_set(key: &[u8], value: &[u8], deadline: i64, out: &mut Vec<u8>) {
         ABSENT => head.write_words(&[b"DEL", key], out),
         ..0 => head.write_words(&[b"SET", key, value], out),
         _ => head.write_words(&[b"SET", key, value, b"PXAT", deadline.to_string().as_bytes()], out),
-    }
-}
-
-fn write_deadline(head: Head, key: &[u8], deadline: i64, out: &mut Vec<u8>) {
-    let head = Head { deadline: u64::try_from(deadline).ok(), ..head };
-    match deadline {
-        ABSENT => Head::of(Kind::Overwrite).write_words(&[b"DEL", key], out),
-        ..0 => head.write_words(&[b"PERSIST", key], out),
-        _ => head.write_words(&[b"PEXPIREAT", key, deadline.to_string().as_bytes()], out),
     }
 }
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Replica;
 use super::flight::Flight;
 use super::job::{Job, Running};
+use super::{Replica, cache};
 use crate::batch::{Batch, Frames, Progress};
 use crate::call::{Failure, Replies};
 use crate::context::{Context, Event};
@@ -147,8 +147,12 @@ impl Replica {
 
     fn send_flight(&mut self, mut flight: Flight, cx: &mut Context) {
         self.plan_marker(&mut flight, cx);
-        flight.batch.fit(self.limits.assumed(cx.now));
-        flight.batch.send(&mut cx.out.to_datastore);
+        if cx.settings.has_memcached() {
+            cx.out.to_datastore = flight.batch.take_commands();
+        } else {
+            flight.batch.fit(self.limits.assumed(cx.now));
+            flight.batch.send(&mut cx.out.to_datastore);
+        }
         cx.counts.batches += 1;
         self.pace.on_batch(cx.now);
         self.session.send(flight);
@@ -164,7 +168,10 @@ impl Replica {
             cx.out.closes_datastore = true;
             return inbox.len();
         };
-        let (used, progress) = flight.flush_check.receive(inbox).unwrap_or_else(|| flight.batch.receive(inbox));
+        let (used, progress) = match cx.settings.has_memcached() {
+            true => (inbox.len(), Progress::Executed(inbox.into())),
+            false => flight.flush_check.receive(inbox).unwrap_or_else(|| flight.batch.receive(inbox)),
+        };
         match progress {
             Progress::Incomplete => {}
             Progress::Again => flight.batch.send(&mut cx.out.to_datastore),
@@ -270,11 +277,10 @@ impl Replica {
             flight.jobs.iter().filter(|job| job.has_writes()).map(|job| job.job.call.frames.len() + 8 * job.commands());
         let mut effects = Vec::with_capacity(if flight.scripts.is_some() { 2 * all.len() } else { written.sum() });
         self.complete_images(&flight, &mut replies, &mut effects, cx);
-        // The records of scripts stand behind the marker, and are needed before it.
-        let commands: usize = flight.jobs.iter().map(Running::commands).sum();
-        let records = flight.scripts.and_then(|_| Frames(replies.0).nth(commands + 2)).map(Value::of);
-        let answers =
-            self.complete_jobs(&mut flight, &mut replies, records.as_ref().map_or(&[], Value::list), &mut effects, cx);
+        let answers = match cx.settings.has_memcached() {
+            true => cache::complete_calls(&flight, &mut replies, &mut effects),
+            false => self.complete_calls(&mut flight, &mut replies, &mut effects, cx),
+        };
 
         if let Some((marker, bytes)) = flight.marker.take() {
             self.markers.on_written(marker, bytes);

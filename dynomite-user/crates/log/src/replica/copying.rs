@@ -21,6 +21,7 @@ use crate::message::{Content, Image, Message, Trouble};
 use crate::peers::HEARD_FOR;
 use crate::portion::Portion;
 use crate::position::{NodeId, Vector};
+use crate::rules::Rule;
 use crate::stale::Staleness;
 use crate::version::Version;
 use crate::view::View;
@@ -112,10 +113,10 @@ impl Copying {
         }
     }
 
-    /// Another replica has had no such key behind these entries, which is as good as its copy.
-    pub fn on_absence(&mut self, key: &Bytes, taken: &Vector, now: Moment) {
-        let image = Image { key: key.clone(), dump: None, deadline: None, trouble: None, extended_to: 0, ends_with: 0 };
-        self.answers.push_back((vec![image], taken.clone(), now));
+    /// These keys do not exist behind these entries, which is as good as their copies.
+    pub fn on_absence(&mut self, keys: Vec<Bytes>, taken: &Vector, now: Moment) {
+        let image = |key| Image { key, dump: None, deadline: None, trouble: None, extended_to: 0, ends_with: 0 };
+        self.answers.push_back((keys.into_iter().map(image).collect(), taken.clone(), now));
     }
 
     /// The datastore has refused a value. Another replica may have it in another format.
@@ -139,8 +140,11 @@ impl Copying {
 }
 
 impl Replica {
-    /// A comparison has found that another replica has the right value of this key.
+    /// A comparison has found that a replica has the right value of this key. If that is this one, it logs an image.
     pub fn copy_from(&mut self, source: NodeId, key: &[u8], cx: &mut Context) {
+        if source == cx.id {
+            return self.on_suspects(&[Bytes::copy_from_slice(key)], cx);
+        }
         self.mark_dirty(key, Trouble::Lacks, cx);
         self.dirty.set_source(key, source, cx.now + SOURCE_TIME);
     }
@@ -363,12 +367,15 @@ impl Replica {
         }
     }
 
-    /// If no replica has a better value for a key, this one's value is as good as any.
+    /// If no replica has a better value for a key, this one's value is as good as any. A cache deletes the key.
     pub(super) fn settle_unanswerable(&mut self, cx: &mut Context) {
         if !self.dirty.wants_any() || !self.phase.is_whole() {
             return;
         }
         let keys = self.dirty.without_better_value(self.streams.is_catching_up(), cx);
+        if cx.settings.has_memcached() && !keys.is_empty() && Rule::CacheDoubt.holds() {
+            return self.copying.on_absence(keys, &self.applied, cx.now);
+        }
         self.report_expired(&keys, cx);
         for key in keys {
             let has_prevailed = self.dirty.get(&key).is_some_and(DirtyKey::has_prevailed);

@@ -10,23 +10,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
+use dynomite_protocol::Database;
 use dynomite_protocol::resp::dump::Format;
 use dynomite_protocol::resp::info_fields::{evicts, is_out_of_memory, value_of};
 use dynomite_protocol::resp::learned;
-use dynomite_protocol::{Database, Kind, Request, Routing, Stateful};
 
 use super::Replica;
 use super::flight::Flight;
 use super::job::Job;
 use super::readings::Reading;
 use crate::batch::{Frames, each_request};
-use crate::call::{Call, Replies, needs_leader};
+use crate::call::{Call, Replies};
 use crate::context::Context;
 use crate::dirty::{ANSWER_TIMEOUT, DirtyKey};
-use crate::effect::forms::Form;
 use crate::effect::misses::Evicting;
 use crate::effect::{integer, name_in};
 use crate::position::NodeId;
+use crate::request::needs_value;
 use crate::rules::Rule;
 use crate::view::View;
 
@@ -89,11 +89,11 @@ impl Eviction {
         switch(flight, b"OFF");
     }
 
-    /// Reads the reply to INFO memory.
+    /// Reads the reply to INFO memory. memcached always evicts, and its driver restores an evicted marker.
     pub fn read_policy(&mut self, reply: &[u8], view: &mut View) {
         let info = String::from_utf8_lossy(reply);
         view.is_out_of_memory = is_out_of_memory(&info);
-        (self.evicts, self.may_ask) = (evicts(&info), !reply.starts_with(b"-"));
+        (self.evicts, self.may_ask) = (evicts(&info) || view.settings.has_memcached(), !reply.starts_with(b"-"));
         self.may_have_evicted |= self.evicts || !self.may_ask;
         self.has_evicted = self.evicts || self.has_evicted && Rule::Evicted.holds();
         let policy = value_of(&info, "maxmemory_policy").unwrap_or_default();
@@ -104,18 +104,6 @@ impl Eviction {
 
 fn has_near_source(view: &View) -> bool {
     view.sources().any(|(member, _)| member.datacenter == view.members.datacenter)
-}
-
-/// Returns true if the reply or the effect of a request depends on what its keys hold.
-fn needs_value(request: &Request<'_>) -> bool {
-    let is_option = |word: &[u8]| [&b"get"[..], b"keepttl"].iter().any(|option| word.eq_ignore_ascii_case(option));
-    let is_overwrite = !needs_leader(request)
-        && match Form::of(request) {
-            Form::Set => !request.arguments().skip(3).any(is_option),
-            form => matches!(form, Form::SetValue(3) | Form::SetMany),
-        };
-    request.command.routing == Routing::Stateful(Stateful::Watch)
-        || request.command.kind == Kind::Write && !is_overwrite
 }
 
 impl Replica {

@@ -10,7 +10,6 @@ use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::resp::{encode, transaction, trimming};
 use dynomite_protocol::{Command, Database, Flags, Kind as Access, Protocol, Request, Routing, Stateful};
 
-use super::Replica;
 use super::eviction::Search;
 use super::flight::Flight;
 use super::flush::{flushed_by, logged_first};
@@ -18,11 +17,12 @@ use super::job::{Job, Running};
 use super::observe::{Observed, plan_command};
 use super::scripts::{Scripts, in_own_database};
 use super::watching;
+use super::{Replica, cache};
 use crate::batch::Frames;
 use crate::call::{Call, Failure, Replies};
 use crate::context::{Context, Event};
-use crate::effect::forms::{Form, write_flush};
-use crate::effect::{ABSENT, FUNCTIONS, Value, integer, move_into, name_in};
+use crate::effect::forms::Form;
+use crate::effect::{ABSENT, FUNCTIONS, Value, integer, move_into, name_in, write_flush};
 use crate::message::Trouble;
 use crate::position::Vector;
 use crate::recorder::{self, Target};
@@ -115,6 +115,8 @@ impl Replica {
                 && !watching::awaits_calls(flight, &job.call)
                 && match flushed {
                     Some(_) => flight.jobs.is_empty(),
+                    // memcached takes the whole flush, or delays or refuses it.
+                    None if cx.settings.has_memcached() => flight.requests.iter().sum::<u32>() < COMMANDS_MAX as u32,
                     None => {
                         !job.call.has_flush || cx.is_alone || flight.write_error.is_some() || self.knows_keys(flight)
                     }
@@ -131,7 +133,10 @@ impl Replica {
                 flight.overdue_at = flight.overdue_at.max(job.deadline);
             }
             flight.term = job.term;
-            let running = self.plan_job(job, flight, cx);
+            let running = match cx.settings.has_memcached() {
+                true => cache::plan_call(job, flight),
+                false => self.plan_call(job, flight, cx),
+            };
             flight.jobs.push(running);
         }
     }
@@ -148,7 +153,7 @@ impl Replica {
         }
     }
 
-    fn plan_job(&mut self, job: Job, flight: &mut Flight, cx: &mut Context) -> Running {
+    fn plan_call(&mut self, job: Job, flight: &mut Flight, cx: &mut Context) -> Running {
         let (call, start) = (job.call.clone(), flight.batch.count());
         // Growing these buffers step by step would cost as much as planning the requests.
         let expected = 1 + call.frames.len().min(8192) / 64;
@@ -274,16 +279,19 @@ impl Replica {
         Planned::Command { command, args: request.args, key, observed, frame, rewritten }
     }
 
-    /// Appends the effects of the jobs, and returns their replies. `records` are those of their scripts.
+    /// Appends the effects of the jobs, and returns their replies.
     /// A job whose script the datastore has lost leaves the flight, and is routed again.
-    pub(super) fn complete_jobs(
+    pub(super) fn complete_calls(
         &mut self,
         flight: &mut Flight,
         replies: &mut Frames<'_>,
-        records: &[Value<'_>],
         effects: &mut Vec<u8>,
         cx: &mut Context,
     ) -> Vec<Replies> {
+        // The records of scripts stand behind the marker, and are needed before it.
+        let commands: usize = flight.jobs.iter().map(Running::commands).sum();
+        let records = flight.scripts.and_then(|_| Frames(replies.0).nth(commands + 2)).map(Value::of);
+        let records = records.as_ref().map_or(&[][..], Value::list);
         let (mut answers, mut recorded) = (Vec::with_capacity(flight.jobs.len()), 0);
         let (mut failed_loads, mut returned) = (Vec::new(), Vec::new());
         for running in &flight.jobs {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dynomite_protocol::resp::encode;
-use dynomite_protocol::{Database, Request};
+use dynomite_protocol::{Database, Protocol, Request};
 
 use super::Replica;
 use super::execute::written_keys;
@@ -20,9 +20,9 @@ use super::steps::Step;
 use crate::batch::each_request;
 use crate::call::Call;
 use crate::context::Context;
-use crate::effect::forms::write_flush;
-use crate::effect::{FUNCTIONS, Kind, move_into};
+use crate::effect::{FUNCTIONS, Kind, move_into, write_flush};
 use crate::entry::{Decision, Entry};
+use crate::memcached;
 use crate::message::Trouble;
 use crate::reduced::Dropped;
 use crate::scan::{START, Scan};
@@ -53,8 +53,12 @@ impl Listing {
     }
 }
 
-/// Returns the databases that a flush empties. FLUSHALL concerns only those that the node serves. `None`: it has a syntax error.
+/// Returns the databases that a flush empties. FLUSHALL concerns only those that the node serves. `None`: it has a syntax error,
+/// or memcached delays or refuses it.
 pub fn flushed_by(request: &Request<'_>, selected: Database, view: &View) -> Option<Vec<Database>> {
+    if request.protocol == Protocol::Memcache {
+        return (memcached::is_flush_now(request) && !view.forbids_flush).then(|| vec![selected]);
+    }
     let is_mode = |word: &[u8]| [&b"sync"[..], b"async"].iter().any(|mode| word.eq_ignore_ascii_case(mode));
     let is_flushed = |database: &Database| request.command.name == "flushall" || *database == selected;
     let is_valid = request.args <= 2 && request.arguments().skip(1).all(is_mode);
@@ -76,7 +80,7 @@ pub fn logged_first(call: &Call, view: &View) -> Option<Vec<Database>> {
 impl Flight {
     /// Adds the commands that delete this shard's keys in a database, and returns their number. `flush` is a FLUSHDB.
     pub fn push_flush(&mut self, database: Database, flush: &[u8], view: &View) -> usize {
-        if view.is_alone {
+        if view.can_flush_at_once() {
             self.batch.select(database);
             self.batch.push(flush);
             self.flush_check.on_own_flush();
@@ -122,7 +126,7 @@ impl Replica {
     /// Returns true if an entry must wait for a list of the keys.
     pub(super) fn awaits_keys(&mut self, entry: &Arc<Entry>, flight: &Flight, view: &View) -> bool {
         let flushes = || entry.effects().filter(|effect| effect.head.kind == Kind::Flush);
-        let needs_keys = !view.is_alone || self.dropped_unseen_by(entry) != Dropped::Nothing;
+        let needs_keys = !view.can_flush_at_once() || self.dropped_unseen_by(entry) != Dropped::Nothing;
         if !needs_keys || flight.listed.is_some() || flushes().next().is_none() {
             return false;
         }

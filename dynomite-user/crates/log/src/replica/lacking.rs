@@ -14,9 +14,9 @@ use dynomite_protocol::{Database, Request};
 use super::Replica;
 use super::job::Job;
 use crate::batch::each_request;
-use crate::call::{Call, needs_leader};
+use crate::call::Call;
 use crate::dirty::DirtyKey;
-use crate::effect::forms::Form;
+use crate::request::needs_refused_value;
 use crate::view::View;
 
 /// A script waits so long for the copy of any key, so that it is stopped only if no replica gives one.
@@ -27,8 +27,8 @@ impl Replica {
     pub(super) fn needs_refused_key(&self, call: &Call) -> bool {
         let (refused, mut needs_any) = (self.dirty.refused(), false);
         each_request(if refused.is_empty() { &[] } else { &call.frames }, |request| {
-            needs_any |= (Form::of(request) != Form::Delete || needs_leader(request))
-                && request.keys().any(|key| refused.contains(&*call.database().name(key)));
+            needs_any |=
+                needs_refused_value(request) && request.keys().any(|key| refused.contains(&*call.database().name(key)));
         });
         needs_any
     }

@@ -66,7 +66,9 @@ impl Replica {
         let best_since = self.phase.seeking_mut().and_then(|seeking| seeking.is_best_since.take()).unwrap_or(cx.now);
         self.identity.keep_plain_keys(false);
         // With a marker the keys are those of a rebuild.
-        if is_late && has_marker {
+        // The items of a cache are not worth an operator's decision.
+        let gives_way = cx.settings.has_memcached() && has_sources && (is_late || !cx.settings.adopts_keys);
+        if is_late && has_marker || gives_way {
             self.identity.disown_keys();
         }
         if self.identity.has_own_keys() && !has_marker && (is_late || !cx.settings.adopts_keys) {
@@ -294,6 +296,14 @@ impl Replica {
         let wait = if is_new || scores.len() == 1 { Duration::ZERO } else { BEST_TIME };
         if !is_source || self.go_on_as_best(best_since, cx) < wait || self.is_busy() {
             return;
+        }
+        let has_history = self.phase.survey().marker.is_some()
+            || cx.reachable().map(|(_, one)| &one.logged).chain([self.store.logged()]).any(|logged| !logged.is_empty());
+        if cx.settings.has_memcached() && !is_new && has_history {
+            tracing::warn!("no replica is complete, so the items of a shard are deleted, because they may be outdated");
+            self.forget_stale_keys();
+            self.become_source(Vector::default(), unheard, cx);
+            return self.flush_in_doubt(cx);
         }
         self.report_damage(cx);
         if is_new {

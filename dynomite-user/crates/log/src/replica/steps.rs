@@ -121,7 +121,7 @@ impl Replica {
                     self.on_probe(key, (here, *there), *setting, *extension, cx);
                 }
                 // The key has expired at the origin, and not yet here. So its right value is known without another replica.
-                Step::Begun(key, seen) if has_outlived => self.copying.on_absence(key, seen, cx.now),
+                Step::Begun(key, seen) if has_outlived => self.copying.on_absence(vec![key.clone()], seen, cx.now),
                 Step::Begun(..) => {}
                 Step::Source { key, there, destination } => {
                     self.on_source(key, (integer(reply).unwrap_or(UNPROBED), *there), destination, cx);

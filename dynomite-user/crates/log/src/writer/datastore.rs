@@ -39,6 +39,7 @@ impl Writer {
         });
         (self.out.to_datastore, self.out.closes_datastore) = Default::default();
         self.datastore = Datastore::default();
+        self.memcached.iter_mut().for_each(|driver| driver.on_lost());
     }
 
     /// Takes the files that `Output::older_files` has asked for.
@@ -56,9 +57,10 @@ impl Writer {
     pub(super) fn send_to_datastore(&mut self, from: Option<u64>, mut bytes: Vec<u8>) {
         if !bytes.is_empty() {
             self.datastore.awaited.push_back(from);
-            match self.out.to_datastore.is_empty() {
-                true => self.out.to_datastore = bytes,
-                false => self.out.to_datastore.append(&mut bytes),
+            match &mut self.memcached {
+                Some(driver) => driver.push(bytes),
+                None if self.out.to_datastore.is_empty() => self.out.to_datastore = bytes,
+                None => self.out.to_datastore.append(&mut bytes),
             }
         }
     }
@@ -75,8 +77,8 @@ impl Writer {
         }
     }
 
-    /// Handles bytes from the datastore. Returns how many it has used; the caller passes the others again.
-    pub fn on_datastore(&mut self, inbox: &[u8]) -> usize {
+    /// Passes replies to the shards that wait for them. Returns how many bytes they have used.
+    pub(super) fn on_batch_replies(&mut self, inbox: &[u8]) -> usize {
         let mut used = 0;
         while used < inbox.len() && !self.out.closes_datastore {
             let awaited = self.datastore.awaited.front().copied();

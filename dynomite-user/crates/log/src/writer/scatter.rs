@@ -1,18 +1,20 @@
 //! Divides a call among several shards, and puts their replies into the order of its requests.
 
-use dynomite_protocol::{Flags, Kind, Merge, Protocol, Request, Routing, split, write_error};
+use dynomite_protocol::resp::encode;
+use dynomite_protocol::{Flags, Kind, Merge, Protocol, Request, Routing, memcache, split, write_error};
 
 use crate::batch::{Frames, each_request};
 use crate::call::{Call, Outcome, Replies};
 use crate::effect::forms::is_repeated_change;
-use crate::effect::integer;
+use crate::effect::{Value, integer};
+use crate::memcached::reply_for_client;
 
 const SEVERAL_SHARDS: &str = "Dynomite: Keys of this request belong to different shards; a hash_tag keeps them together, and so does hash_prefixes";
 
 /// How the reply to one request is made. The numbers are positions among the parts.
 enum Reply {
     One(usize),
-    Merged(Merge, Vec<usize>),
+    Merged(Protocol, Merge, Vec<usize>),
     /// Every shard executes the request.
     All(Vec<usize>),
     Refused,
@@ -65,13 +67,21 @@ pub fn scatter(call: Call, shards: usize, position: impl Fn(&[u8]) -> usize) -> 
             Reply::One(add(first, request.frame))
         } else if split::is_splittable(request.command) {
             let split = split::split(request, |key| position(key) as u32);
-            Reply::Merged(split.merge, split.fragments.iter().map(|one| add(one.group as usize, &one.frame)).collect())
+            Reply::Merged(
+                request.protocol,
+                split.merge,
+                split.fragments.iter().map(|one| add(one.group as usize, &one.frame)).collect(),
+            )
         } else {
             Reply::Refused
         });
     });
     let parts = parts.into_iter().map(|(shard, frames)| (shard, Call { frames: frames.into(), ..call.clone() }));
     (parts.collect(), Some(Gather(replies)))
+}
+
+fn is_error(reply: &[u8]) -> bool {
+    reply.starts_with(b"-") || Value::of(reply).text().is_some_and(memcache::reply::is_error)
 }
 
 impl Gather {
@@ -95,13 +105,19 @@ impl Gather {
         for reply in self.0 {
             match reply {
                 Reply::One(at) => out.extend_from_slice(next(at)),
-                Reply::Merged(merge, parts) => {
+                Reply::Merged(Protocol::Memcache, merge, parts) => {
+                    let parts: Vec<_> = parts.into_iter().map(&mut next).map(reply_for_client).collect();
+                    let mut merged = Vec::new();
+                    merge.merge(&parts.iter().map(|part| &part[..]).collect::<Vec<_>>(), &mut merged);
+                    encode::bulk(&merged, &mut out);
+                }
+                Reply::Merged(Protocol::Resp, merge, parts) => {
                     merge.merge(&parts.into_iter().map(&mut next).collect::<Vec<_>>(), &mut out);
                 }
                 Reply::All(parts) => {
                     // A real error comes first. Shards that share a datastore find a change of the functions done already.
                     // The shortest time of a barrier counts.
-                    let rank = |reply: &&[u8]| (is_repeated_change(reply), !reply.starts_with(b"-"), integer(reply));
+                    let rank = |reply: &&[u8]| (is_repeated_change(reply), !is_error(reply), integer(reply));
                     out.extend_from_slice(parts.into_iter().map(&mut next).min_by_key(rank).unwrap_or_default());
                 }
                 Reply::Refused => out.append(&mut error(SEVERAL_SHARDS)),

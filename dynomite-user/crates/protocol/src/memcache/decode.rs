@@ -196,6 +196,16 @@ impl Decoder {
     }
 }
 
+/// Passes each request of frames that a node has accepted to `act`, up to the first invalid one.
+pub fn each(mut frames: &[u8], mut act: impl FnMut(&Request<'_>)) {
+    let limits = Limits { request_bytes_max: usize::MAX, arguments_max: u32::MAX, line_bytes_max: usize::MAX };
+    let mut decoder = Decoder::default();
+    while let Decoded::Request { consumed, request } = decoder.decode(frames, &limits) {
+        act(&request);
+        frames = &frames[consumed..];
+    }
+}
+
 fn refused(consumed: usize, answer: Option<&'static [u8]>) -> Decoded<'static> {
     match answer {
         Some(error) => Decoded::Refused { consumed, error: error.to_vec() },

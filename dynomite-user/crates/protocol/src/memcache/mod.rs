@@ -22,3 +22,6 @@ pub use reply::ReplyScanner;
 
 /// Maximum length of a key, in memcached and in C Dynomite.
 pub const KEY_BYTES_MAX: usize = 250;
+/// The first request to another node, whose key does not exist. C nodes do not know `version`, and a node that is being warmed
+/// takes only writes.
+pub const GREETING: &[u8] = b"incr dyn_o_mite:greeting 0\r\n";

@@ -184,7 +184,7 @@ fn gap_in(line: &[u8]) -> Option<usize> {
 }
 
 /// Inserts the key into the reply to a request from `without_key_flag`. Flags are returned in the order of the request.
-fn with_key_flag(line: &[u8], reply: &[u8]) -> Option<Vec<u8>> {
+pub fn with_key_flag(line: &[u8], reply: &[u8]) -> Option<Vec<u8>> {
     let mut before = Words::of_line(&line[..gap_in(line)?]).skip(1);
     let key = before.next()?;
     let (text, _) = split_line(reply)?;

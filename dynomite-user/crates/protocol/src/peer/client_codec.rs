@@ -132,7 +132,12 @@ impl<T> PeerClientCodec<T> {
             None => return DecodedReply::Incomplete { need: inbox.len() + 1 },
             Some(false) => {}
         }
-        match self.scanner.scan(expect, rest) {
+        let scanned = match (self.protocol, expect) {
+            // The short reply to a call between nodes.
+            (Protocol::Memcache, Expect::Resp) => ReplyScanner::new(Protocol::Resp).scan(expect, rest),
+            _ => self.scanner.scan(expect, rest),
+        };
+        match scanned {
             Scanned::Reply { len, is_error } => {
                 let consumed = head + len;
                 match self.matcher.replied(header.id, |(_, value)| lost(value)) {

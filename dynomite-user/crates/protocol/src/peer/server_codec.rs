@@ -8,14 +8,16 @@ use super::decode::{GossipScan, MessageScan, gossip, hello, next_head, scan};
 use super::encode::write;
 use super::header::{LINK_ID_DIGITS, Message};
 use super::matching::RequestId;
-use crate::Protocol;
 use crate::codec::Decoder;
 use crate::reply::write_error;
 use crate::request::{Decoded, Limits, Request};
+use crate::{Handler, Protocol};
 
 pub struct PeerServerCodec {
     protocol: Protocol,
     decoder: Decoder,
+    /// The calls between nodes are in RESP, also in a cluster of memcached.
+    call_decoder: Option<Box<Decoder>>,
     /// The sender of the last message is not C Dynomite.
     is_ours: bool,
     /// `DecodedRequest::HelloWanted` was returned.
@@ -65,7 +67,13 @@ pub enum DecodedRequest<'a> {
 
 impl PeerServerCodec {
     pub fn new(protocol: Protocol) -> PeerServerCodec {
-        PeerServerCodec { protocol, decoder: Decoder::new(protocol), is_ours: false, has_said_hello: false }
+        PeerServerCodec {
+            protocol,
+            decoder: Decoder::new(protocol),
+            call_decoder: None,
+            is_ours: false,
+            has_said_hello: false,
+        }
     }
 
     pub fn is_ours(&self) -> bool {
@@ -113,7 +121,7 @@ impl PeerServerCodec {
         if header.message == Message::Replication && header.is_ours() && self.protocol == Protocol::Resp {
             return DecodedRequest::Replication;
         }
-        if header.message == Message::Log && header.is_ours() && self.protocol == Protocol::Resp {
+        if header.message == Message::Log && header.is_ours() {
             return DecodedRequest::Log;
         }
         if header.message == Message::Delegation && header.is_ours() && self.protocol == Protocol::Resp {
@@ -139,7 +147,17 @@ impl PeerServerCodec {
             Some(false) => {}
         }
         let trace = if header.data.len() > 1 { SpanContext::of_text(header.data) } else { None };
-        match self.decoder.decode(rest, limits) {
+        let is_call = protocol == Protocol::Memcache && header.is_ours() && rest.starts_with(b"*");
+        let decoder = match is_call {
+            true => self.call_decoder.get_or_insert_with(|| Box::new(Decoder::new(Protocol::Resp))),
+            false => &mut self.decoder,
+        };
+        match decoder.decode(rest, limits) {
+            Decoded::Request { consumed, request }
+                if is_call && !matches!(request.command.handler, Handler::Peer(_)) =>
+            {
+                refused(consumed, b"ERROR\r\n".to_vec())
+            }
             Decoded::Request { consumed, request } => DecodedRequest::Request {
                 consumed: head + consumed,
                 request_id,

@@ -387,10 +387,9 @@ impl<T: Transport> PeerLink<T> {
 
     /// Sends a harmless request whose reply identifies the version of the other end.
     pub fn greet(&mut self, out: &mut SendContext<'_, T>) {
-        // A harmless command: the key does not exist, and appending nothing would not change it.
         let (frame, expect): (&[u8], _) = match self.protocol {
             Protocol::Resp => (PING, Expect::Resp),
-            Protocol::Memcache => (b"incr dyn_o_mite:greeting 0\r\n", Expect::Line),
+            Protocol::Memcache => (dynomite_protocol::memcache::GREETING, Expect::Line),
         };
         // C Dynomite would not understand a trace.
         let trace = out.trace.take();

@@ -70,8 +70,8 @@ fn drain(cluster: &dyn ClusterEnvironment) -> bool {
 
 /// Returns true unless another rack has all writes for this node's range. Any member may have hints for a replica that was away.
 fn has_last_copy(cluster: &dyn ClusterEnvironment) -> bool {
-    let topology = cluster.topology();
-    cluster.can_fetch(&topology)
+    cluster.member_settings().has_redis
+        && cluster.can_fetch(&cluster.topology())
         && HealingSession::open(cluster).and_then(|mut session| session.has_complete_rack()) != Ok(true)
 }
 

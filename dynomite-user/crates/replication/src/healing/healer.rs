@@ -155,6 +155,7 @@ impl Healer {
         let done = match &wanted.repair {
             Some(ComparisonJob::Rebuild) => rebuild::by_log(environment).map(|()| shared.has(MissingData::Keys)),
             Some(repair) => self.compare(environment, tasks, repair),
+            None if environment.settings().protocol == Protocol::Memcache => return Ok(()),
             None if wanted.heals => HealingSession::open(environment).and_then(|mut session| session.heal()).map(drop),
             None => Ok(()),
         };
@@ -231,6 +232,7 @@ impl Healer {
             }
         }
         if !has_redis {
+            shared.set_confirmed(true);
             self.warmer.round(environment);
             return Ok(());
         }

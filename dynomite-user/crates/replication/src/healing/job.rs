@@ -13,6 +13,7 @@ pub fn check(cluster: &dyn ClusterEnvironment, job: &ComparisonJob) -> Result<()
     let topology = cluster.topology();
     let is_c = |peer| peer != PeerId::SELF && topology.node(peer).is_some_and(|node| cluster.peer(node).is_c);
     match job {
+        ComparisonJob::Rebuild if cluster.shared().mode.has_log() && !topology.has_one_copy() => Ok(()),
         _ if !cluster.member_settings().has_redis => Err("only Redis datastores are compared"),
         _ if topology.has_one_copy() => Err("there is no other replica"),
         ComparisonJob::All { is_dry: false, .. } if !cluster.shared().hints.are_kept() => {

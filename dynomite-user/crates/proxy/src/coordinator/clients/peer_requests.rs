@@ -4,7 +4,7 @@
 use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::transaction;
-use dynomite_protocol::{CommandFamily, Fault, Handler, Needs, PeerCall, Request, Routing, write_error};
+use dynomite_protocol::{CommandFamily, Fault, Handler, Needs, PeerCall, Request, Routing, memcache, write_error};
 use dynomite_ring::PeerId;
 use dynomite_state::{HintsCall, Phase};
 
@@ -64,6 +64,9 @@ impl Coordinator {
             return self.refuse_peer(client, "Dynomite: the transaction is invalid", effects);
         }
         let is_plain = self.control.replication.mode.phase() == Phase::Plain;
+        if !is_plain && request.frame == memcache::GREETING {
+            return self.answer(client, b"NOT_FOUND\r\n", effects);
+        }
         if !is_plain && logged::changes_data(request) && self.on_plain_write(now) {
             return self.refuse_peer(client, logged::NOT_FROM_PEERS, effects);
         }

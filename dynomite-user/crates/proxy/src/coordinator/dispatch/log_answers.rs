@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use dynomite_base::{Moment, StageTimes, Stat};
 use dynomite_log::call::{self, Level, Outcome};
+use dynomite_log::memcached::reply_for_client;
 use dynomite_protocol::resp::scan::ReplyScanner;
 use dynomite_protocol::resp::{give_back, transaction};
-use dynomite_protocol::{Protocol, Reply, Routing, Scanned, Stateful, reply_too_large, write_error};
+use dynomite_protocol::{Protocol, Reply, Routing, Scanned, Stateful, memcache, reply_too_large, write_error};
 use dynomite_ring::Token;
 
 use crate::coordinator::Coordinator;
@@ -16,8 +17,8 @@ use crate::coordinator::effects::Effects;
 use crate::coordinator::run::in_flight::Ticket;
 use crate::coordinator::run::{Work, request_of};
 
-fn within(bytes_max: usize, reply: Reply<'_>) -> Reply<'_> {
-    if reply.frame.len() > bytes_max { reply_too_large(Protocol::Resp) } else { reply }
+fn within(bytes_max: usize, reply: Reply<'_>, protocol: Protocol) -> Reply<'_> {
+    if reply.frame.len() > bytes_max { reply_too_large(protocol) } else { reply }
 }
 
 impl Coordinator {
@@ -74,7 +75,7 @@ impl Coordinator {
             if self.unanswered(ticket).len() > 0 {
                 let mut collected = Collected::default();
                 for at in self.unanswered(ticket) {
-                    let reply = within(reply_bytes_max, next_reply());
+                    let reply = within(reply_bytes_max, next_reply(), Protocol::Resp);
                     if !self.collect(&mut collected, ticket.leg(at), reply, now, effects) {
                         self.answer_in_series(ticket, at, reply, now, effects);
                     }
@@ -83,6 +84,12 @@ impl Coordinator {
                 continue;
             }
             let reply = next_reply();
+            if self.settings.protocol == Protocol::Memcache {
+                let frame = &*reply_for_client(reply.frame);
+                let reply = Reply { frame, is_error: memcache::reply::is_error(frame) };
+                self.close(ticket, within(reply_bytes_max, reply, Protocol::Memcache), now, effects);
+                continue;
+            }
             if run.call.wait.is_some() && reply.frame == call::ENDED {
                 self.take_back(ticket, turns.as_ref().map_or(&run.call.frames[..], |turns| &turns.whole), now, effects);
                 continue;
@@ -101,7 +108,7 @@ impl Coordinator {
             if run.call.wait.is_some() && !self.end_logged_wait(&run, has_client, ticket, reply, now, effects) {
                 continue;
             }
-            let reply = within(reply_bytes_max, reply);
+            let reply = within(reply_bytes_max, reply, Protocol::Resp);
             match self.flight.tickets.get(ticket).map(|entry| &entry.work) {
                 Some(Work::Transaction(_)) => {
                     self.publish_to_other_shards(&run.call.frames, &run, reply, now, effects);

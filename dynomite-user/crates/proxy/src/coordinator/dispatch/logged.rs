@@ -11,11 +11,13 @@ mod waits;
 use std::time::Duration;
 
 use dynomite_base::{Moment, Stat};
-use dynomite_log::call::{self, Call, Guard, LastWrite, Level, Submission};
+use dynomite_log::call::{Call, Guard, LastWrite, Level, Submission};
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::state::Transaction;
 use dynomite_protocol::resp::transaction;
-use dynomite_protocol::{Across, Database, Flags, Keys, Kind, Merge, Request, Routing, ScriptUse, Stateful, split};
+use dynomite_protocol::{
+    Across, Database, Flags, Keys, Kind, Merge, Protocol, Request, Routing, ScriptUse, Stateful, split,
+};
 use dynomite_ring::{ConsistencyLevel, Shards, Token, TokenSet};
 use dynomite_state::{DatastoreFault, KeyWait, Phase};
 
@@ -154,6 +156,7 @@ impl Coordinator {
                     || state.levels.of(request) != ConsistencyLevel::DcOne
                     || command.runs_script()
                     || shows_polls(request)
+                    || request.protocol == Protocol::Memcache && dynomite_log::needs_leader(request)
                     || state.watched_token().is_some()
                     || state.session.tracking().is_some()
                     || self.control.datastore.has(DatastoreFault::Log)
@@ -242,7 +245,7 @@ impl Coordinator {
     fn log_request(&mut self, client: ClientId, shard: u32, request: &Request<'_>, ticket: Ticket, now: Moment) {
         let (command, kind) = (request.command, request.command.kind);
         let text = command.runs_script().then(|| self.script_text(request)).flatten();
-        let needs_leader = call::needs_leader(request) && !(command.runs_script() && self.only_reads(request));
+        let needs_leader = dynomite_log::needs_leader(request) && !(command.runs_script() && self.only_reads(request));
         let (lanes, is_contested) = (self.lanes_of(request), self.pops_waited_key(request));
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         (state.logged.outstanding, state.logged.lanes) = (state.logged.outstanding + 1, lanes);
@@ -254,8 +257,11 @@ impl Coordinator {
         let (shards, timeout) = (self.shards.get_or_init(|| Shards::of(&self.topology)), self.datastore_timeout());
         let all = (lanes == u64::MAX).then(TokenSet::all);
         let tokens = all.as_ref().unwrap_or_else(|| shards.tokens(shard));
+        // The log may have to delete the items of a shard one by one, and does that only for a call with nothing else.
+        let is_alone = command.has(Flags::WRITES_ALL_KEYS) && request.protocol == Protocol::Memcache;
         let joins = |Run { call, may_push, .. }: &Run| {
             call.database == database
+                && !is_alone
                 && (call.level == level || kind == Kind::Read && call.level > level)
                 && !(is_contested && *may_push)
         };
@@ -271,7 +277,7 @@ impl Coordinator {
         (run.call.is_resp3, run.call.database, run.call.reads_by_leader) = (is_resp3, database, reads_by_leader);
         run.call.scripts.extend(text);
         // A function must not run before its library has the recorder.
-        run.is_closed = command.has(Flags::CHANGES_FUNCTIONS);
+        run.is_closed = command.has(Flags::CHANGES_FUNCTIONS) || is_alone;
     }
 
     /// Adds simple requests of one level to one call.
@@ -294,7 +300,7 @@ impl Coordinator {
             run.frames.extend_from_slice(request.frame);
             run.call.has_writes |= request.command.kind == Kind::Write;
             run.may_push |= request.command.kind == Kind::Write;
-            run.call.needs_leader |= call::needs_leader(request);
+            run.call.needs_leader |= dynomite_log::needs_leader(request);
         }
     }
 

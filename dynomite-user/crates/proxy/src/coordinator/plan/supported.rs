@@ -14,9 +14,9 @@ impl Coordinator {
         let racks = || self.topology.datacenters().iter().map(|datacenter| datacenter.racks.len()).sum::<usize>();
         match request.command.needs {
             Needs::Nothing => None,
-            Needs::OneReplica if racks() < 2 => None,
+            Needs::OneReplica if racks() < 2 || self.has_log() => None,
             Needs::OneReplica => Some(format!(
-                "Dynomite: '{name}' compares a cas unique, and each of the key's {} replicas has its own",
+                "Dynomite: '{name}' compares a cas unique, and each of the key's {} replicas has its own without the log",
                 racks()
             )),
             Needs::OneOwner if self.topology.is_alone() || self.patterns_stay(request) => None,

@@ -1,0 +1,130 @@
+//! The writer's connection to memcached. It takes batches, and returns their replies in the same order.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dynomite_base::Moment;
+use dynomite_protocol::memcache::ReplyScanner;
+use dynomite_protocol::{Expect, Scanned};
+
+use super::item::{Tokens, write_fetch};
+use super::key_lists::KeyLists;
+use super::positions::{POSITIONS, Positions};
+use super::round::{Connection, Round};
+use super::server::{SERVER_QUESTIONS, Server};
+use crate::view::View;
+
+/// A scan asks for its list again and again. An otherwise idle connection rests so long between those rounds.
+const REST: Duration = Duration::from_millis(1);
+
+#[derive(Default)]
+enum Stage {
+    #[default]
+    New,
+    Greeting,
+    Open(Connection, Option<Box<Round>>),
+}
+
+#[derive(Default)]
+pub struct Driver {
+    stage: Stage,
+    waiting: Vec<Bytes>,
+    tokens: Tokens,
+    rests_until: Moment,
+    pub lists: KeyLists,
+}
+
+/// The result of `Driver::receive`.
+#[derive(Default)]
+pub struct Received {
+    pub used: usize,
+    /// The replies of each batch that is complete.
+    pub batches: Vec<Vec<u8>>,
+    /// Why this memcached cannot have the log.
+    pub refusal: Option<String>,
+    /// The connection must be closed after those replies.
+    pub is_broken: bool,
+}
+
+impl Driver {
+    pub fn new(seed: u64) -> Driver {
+        Driver { tokens: Tokens::new(seed), ..Driver::default() }
+    }
+
+    pub fn forbids_flush(&self) -> bool {
+        matches!(&self.stage, Stage::Open(connection, _) if connection.server.forbids_flush)
+    }
+
+    pub fn push(&mut self, batch: Vec<u8>) {
+        self.waiting.push(batch.into());
+    }
+
+    pub fn on_lost(&mut self) {
+        (self.stage, self.waiting) = Default::default();
+    }
+
+    pub fn wakes_at(&self) -> Option<Moment> {
+        (matches!(self.stage, Stage::Open(_, None)) && !self.waiting.is_empty()).then_some(self.rests_until)
+    }
+
+    /// Appends the commands for the waiting batches, unless a round is in progress.
+    pub fn send(&mut self, view: &View, out: &mut Vec<u8>) {
+        match &mut self.stage {
+            _ if self.waiting.is_empty() => {}
+            Stage::New => {
+                out.extend(SERVER_QUESTIONS.concat());
+                write_fetch(POSITIONS.as_bytes(), out);
+                self.stage = Stage::Greeting;
+            }
+            Stage::Open(connection, round @ None) if self.rests_until <= view.now => {
+                let clock = (&mut self.tokens, view.wall_micros / 1000);
+                *round = Some(Box::new(Round::begin(&self.waiting, connection, clock, out)));
+                self.waiting.clear();
+            }
+            Stage::Greeting | Stage::Open(..) => {}
+        }
+    }
+
+    /// Handles bytes from memcached, and appends the commands that they call for.
+    pub fn receive(&mut self, inbox: &[u8], view: &View, out: &mut Vec<u8>) -> Received {
+        let received = match self.stage {
+            Stage::Greeting => self.on_greeting(inbox),
+            _ => self.on_replies(inbox, view, out),
+        };
+        received.unwrap_or_else(|| {
+            tracing::warn!("memcached's replies do not match the commands of the log, so the log connects again");
+            Received { is_broken: true, ..Received::default() }
+        })
+    }
+
+    fn on_greeting(&mut self, inbox: &[u8]) -> Option<Received> {
+        let (mut rest, mut replies) = (inbox, Vec::new());
+        for expect in [Expect::Stats, Expect::Stats, Expect::Meta] {
+            match ReplyScanner::default().scan(expect, rest) {
+                Scanned::Reply { len, .. } => replies.push(rest.split_off(..len)?),
+                Scanned::Incomplete { .. } => return Some(Received::default()),
+                Scanned::Broken => return None,
+            }
+        }
+        let server = Server::of(replies[0], replies[1]);
+        if server.refusal.is_some() {
+            return Some(Received { refusal: server.refusal, is_broken: true, ..Received::default() });
+        }
+        self.stage = Stage::Open(Connection { server, positions: Positions::of(replies[2]) }, None);
+        Some(Received { used: inbox.len() - rest.len(), ..Received::default() })
+    }
+
+    fn on_replies(&mut self, inbox: &[u8], view: &View, out: &mut Vec<u8>) -> Option<Received> {
+        let Stage::Open(connection, round) = &mut self.stage else { return None };
+        let used = round.as_mut()?.receive(inbox, connection, (&mut self.tokens, view.wall_micros / 1000), out)?;
+        let Some(round) = round.take_if(|round| round.is_complete()) else {
+            return Some(Received { used, ..Received::default() });
+        };
+        let (is_broken, has_work) = (round.has_lost_markers, round.has_work);
+        let (batches, awaits_list) = round.finish(&mut self.lists, view.now);
+        if awaits_list && !has_work {
+            self.rests_until = view.now + REST;
+        }
+        (used == inbox.len()).then_some(Received { used, batches, refusal: None, is_broken })
+    }
+}

@@ -1,0 +1,65 @@
+//! The part of a replica that is only for memcached: its calls, and the rule that a cache deletes in doubt. A Redis keeps the
+//! best value that is left, which for a cache could be older than an acknowledged write.
+
+use bytes::Bytes;
+use dynomite_protocol::resp::arguments::Arguments;
+use dynomite_protocol::resp::encode;
+use dynomite_protocol::{Flags, Kind};
+
+use super::Replica;
+use super::flight::Flight;
+use super::job::{Job, Running};
+use crate::batch::{Frames, each_request};
+use crate::call::Replies;
+use crate::context::Context;
+use crate::effect::{FUNCTIONS, write_flush};
+use crate::entry::Entry;
+use crate::memcached::{CALL, is_flush_now};
+use crate::rules::Rule;
+
+/// Adds a call as one command, and declares the keys that it may write.
+pub fn plan_call(job: Job, flight: &mut Flight) -> Running {
+    let first = flight.batch.count();
+    // A barrier's request is that of Redis, and the router replaces its reply.
+    let frames = if job.call.frames.starts_with(b"*") { &b"version\r\n"[..] } else { &job.call.frames };
+    each_request(frames, |request| {
+        let is_write = request.command.kind == Kind::Write;
+        flight.requests[usize::from(is_write)] += 1;
+        flight.has_writes |= is_write;
+        match request.command.has(Flags::WRITES_ALL_KEYS) {
+            true if is_flush_now(request) => flight.written.extend_from_slice(b"$-1\r\n"),
+            true => encode::bulk(FUNCTIONS, &mut flight.written),
+            false if is_write => request.keys().for_each(|key| encode::bulk(key, &mut flight.written)),
+            false => {}
+        }
+    });
+    flight.has_writes |= job.call.has_writes;
+    flight.batch.push_words(&[CALL, frames]);
+    Running { job, requests: Vec::new(), commands: first..first + 1, is_awaited: true, is_repeatable: false }
+}
+
+/// Appends the effects of the calls, and returns their replies.
+pub fn complete_calls(flight: &Flight, replies: &mut Frames<'_>, effects: &mut Vec<u8>) -> Vec<Replies> {
+    let complete = |_| {
+        let mut parts = Arguments::of(replies.take_one());
+        let answer = Bytes::copy_from_slice(parts.next().unwrap_or_default());
+        effects.extend_from_slice(parts.next().unwrap_or_default());
+        Replies::of(answer)
+    };
+    flight.jobs.iter().map(complete).collect()
+}
+
+impl Replica {
+    /// No replica was complete, so this one may have items that later writes have replaced. Call it when it has become the source.
+    pub(super) fn flush_in_doubt(&mut self, cx: &mut Context) {
+        if !Rule::CacheDoubt.holds() {
+            return;
+        }
+        let mut effects = Vec::new();
+        write_flush(&mut effects);
+        let origin = self.stream_for_entry(&Flight { applied: self.applied.clone(), ..Flight::default() }, cx);
+        let (number, micros, shard) = (self.store.logged().get(origin) + 1, cx.next_stamp(), cx.tokens.id());
+        let seen = self.store.logged().clone();
+        self.publish(Entry { origin, number, micros, shard, seen, decision: None, effects: effects.into() }, cx);
+    }
+}

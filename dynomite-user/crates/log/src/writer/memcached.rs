@@ -1,0 +1,47 @@
+//! Puts the driver between the shards and a connection to memcached.
+
+use super::Writer;
+use crate::memcached::Received;
+use crate::shard::Shard;
+
+impl Writer {
+    #[inline]
+    pub(super) fn send_to_memcached(&mut self) {
+        if let Some(driver) = self.memcached.as_mut().filter(|_| !self.out.closes_datastore) {
+            driver.send(&self.cx, &mut self.out.to_datastore);
+            self.out.lists_keys |= driver.lists.begin_if_due(self.cx.now);
+        }
+    }
+
+    /// Handles bytes from the datastore. Returns how many it has used; the caller passes the others again.
+    pub fn on_datastore(&mut self, inbox: &[u8]) -> usize {
+        let Some(driver) = self.memcached.as_mut().filter(|_| !self.out.closes_datastore && !inbox.is_empty()) else {
+            return self.on_batch_replies(inbox);
+        };
+        let Received { used, batches, refusal, is_broken } =
+            driver.receive(inbox, &self.cx, &mut self.out.to_datastore);
+        let forbids_flush = driver.forbids_flush();
+        if self.cx.forbids_flush != forbids_flush {
+            self.set_all(|view| view.forbids_flush = forbids_flush);
+        }
+        batches.iter().for_each(|replies| _ = self.on_batch_replies(replies));
+        if let Some(error) = refusal.map(|why| format!("-{why}")) {
+            self.each(|Shard { replica, cx, .. }| {
+                replica.iter_mut().for_each(|replica| replica.refuse_connection("", error.as_bytes(), cx));
+            });
+        }
+        self.out.closes_datastore |= is_broken;
+        if self.out.closes_datastore { inbox.len() } else { used }
+    }
+
+    /// Handles bytes of the connection that `Output::lists_keys` has asked for. Returns how many it has used. `None`: the caller
+    /// closes that connection.
+    pub fn on_listing(&mut self, inbox: &[u8]) -> Option<usize> {
+        self.memcached.as_mut()?.lists.receive(inbox, self.cx.now)
+    }
+
+    /// That connection has failed.
+    pub fn on_listing_lost(&mut self) {
+        self.memcached.iter_mut().for_each(|driver| driver.lists.on_lost(self.cx.now));
+    }
+}
