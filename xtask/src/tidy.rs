@@ -64,6 +64,13 @@ const FROZEN: ([&str; 2], usize) =
 /// The top-level modules of the crate with these sources must form no cycle.
 const LAYERED: &str = "dynomite-user/crates/log/src";
 
+/// The core of that crate, and the texts by which a module would know a datastore.
+const LOG_CORE: (&str, &[&str]) = (
+    "clocks dirty election encoding entry fault health history identity key_table loss marker members message \
+     observation outbox peers phase position record shard stale stamps store version",
+    &["::resp", "::memcache", "::redis", "has_memcached", "Protocol::", "crate::batch", "crate::recorder", "::forms"],
+);
+
 /// Split a file that is longer than this.
 const LINES_MAX: usize = 700;
 
@@ -86,7 +93,12 @@ pub fn run(_: Args) -> Result<()> {
         words(&path, &text, &mut problems);
         if path.extension().is_some_and(|extension| extension == "rs") {
             source(&path, &text, &mut problems);
-            path.strip_prefix(LAYERED).into_iter().for_each(|path| uses.add(path, &text));
+            if let Ok(within) = path.strip_prefix(LAYERED) {
+                uses.add(within, &text);
+                let is_core = LOG_CORE.0.split(' ').any(|module| within.with_extension("").starts_with(module));
+                let known = LOG_CORE.1.iter().filter(|word| is_core && text.contains(**word));
+                problems.extend(known.map(|word| format!("{}: the log's core must not use {word}", path.display())));
+            }
             if has_star_import(&path, &text) {
                 problems.push(format!("{}: imports super::*: name what the file needs", path.display()));
             }

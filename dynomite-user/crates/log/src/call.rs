@@ -144,7 +144,7 @@ pub struct Guard {
 const DELETIONS: u64 = u64::MAX;
 
 impl Guard {
-    /// Returns the guard of `replica::late_deletions` for a key's name, and a time in milliseconds since 1970.
+    /// Returns the guard of `replica::redis::late_deletions` for a key's name, and a time in milliseconds since 1970.
     pub fn deleted_at(name: &[u8], millis: u64) -> Guard {
         Guard { key: Bytes::copy_from_slice(name), table: DELETIONS, since: millis, expires: None }
     }

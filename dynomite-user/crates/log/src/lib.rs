@@ -4,22 +4,36 @@
 //!
 //! A *key* is a name that includes its database (`Database::name`), except within requests and commands.
 //!
-//! In reading order:
+//! The *core* knows no datastore, which `cargo xtask tidy` checks. To it an effect is a key, a kind and opaque bytes.
 //!
 //! | module | job |
 //! |---|---|
-//! | `position`, `entry`, `effect`, `store` | the log in memory |
-//! | `call`, `router`, `executed`, `cached_reads` | a client's requests, the replica that executes them, and their repetitions |
-//! | `waiters`, `watches`, `census` | blocking commands, WATCH and WAIT |
-//! | `replica`, `batch`, `scan`, `marker`, `recorder` | the transactions on this node's datastore |
-//! | `merge`, `dirty`, `stale` | concurrent writes, and keys that need a copy |
-//! | `reduced`, `key_table` | what remains of the entries that an absent replica lacks |
+//! | `position`, `entry`, `store` | the log in memory |
 //! | `clocks`, `stamps` | the time that orders concurrent writes |
-//! | `history`, `identity`, `phase`, `key_counts`, `loss` | whose data count, and what a datastore is good for |
 //! | `election` | the leader of a datacenter, and its decisions |
-//! | `fault`, `health`, `status`, `observation` | what keeps a replica from serving, and what operators see |
-//! | `shard`, `members`, `view`, `context`, `writer` | the replicas of one shard, and all shards of a node |
-//! | `message`, `outbox`, `peers`, `record`, `encoding`, `version` | the wire and the disk |
+//! | `history`, `identity`, `marker`, `phase`, `loss` | whose data count, and what a datastore is good for |
+//! | `dirty`, `stale`, `key_table` | keys that need a copy |
+//! | `shard`, `members`, `peers` | the replicas of one shard |
+//! | `message`, `outbox`, `record`, `encoding`, `version` | the wire and the disk |
+//! | `fault`, `health`, `observation` | what keeps a replica from serving |
+//!
+//! The middle layer serves both datastores. It writes its commands in RESP, and `memcached::operation` lists those it needs.
+//!
+//! | module | job |
+//! |---|---|
+//! | `call`, `request`, `router`, `executed` | a client's requests, the replica that executes them, and their repetitions |
+//! | `replica`, `batch`, `scan` | the batches on this node's datastore |
+//! | `effect`, `merge`, `reduced` | writes, their conflicts, and what remains of those that an absent replica lacks |
+//! | `writer`, `view`, `context`, `status` | all shards of a node |
+//!
+//! The rest belongs to one datastore.
+//!
+//! | datastore | module | job |
+//! |---|---|---|
+//! | Redis | `replica::redis`, `effect::forms`, `recorder` | the effects of commands and scripts |
+//! | | the files below `batch` | transactions, also on a datastore that is full |
+//! | | `waiters`, `watches`, `census`, `cached_reads`, `key_counts` | blocking commands, WATCH, WAIT, client-side caching, INFO |
+//! | memcached | `memcached`, `replica::cache` | executes batches with meta commands; deletes in doubt |
 
 mod batch;
 mod cached_reads;

@@ -15,35 +15,29 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `batches`, `flight`, `session`, `pace`, `limits` | plans a batch, and handles its replies; chooses its time and its size |
-//! | `apply`, `restores`, `insertions`, `lives`, `steps` | the commands for entries and images of other replicas, and their replies |
-//! | `job`, `execute`, `scripts`, `libraries`, `markers` | the other parts of a batch: calls, and the marker |
-//! | `watching` | tells watching and blocked clients about the writes of a batch |
+//! | `batches`, `flight`, `session`, `pace` | plans a batch, handles its replies, and chooses its time |
+//! | `apply`, `restores`, `steps` | the commands for entries and images of other replicas, and their replies |
+//! | `job`, `execute`, `markers` | the other parts of a batch: calls, and the marker |
 //! | `held`, `open_keys`, `void` | replies that wait for a majority, and decisions that never get one |
 //! | `streams`, `delivery`, `truncation` | receives entries, and drops them |
 //! | `reduction`, `backlog`, `bridge` | keeps what an absent replica lacks; gives it the entries, or takes it past them |
 //! | `lacking`, `eviction` | keeps decisions from keys that the datastore lacks |
-//! | `late_deletions` | judges the deletions that a node has served before it met its cluster |
-//! | `audit`, `samples`, `outside_flushes` | notices a datastore that has lost most of its keys |
 //! | `source`, `rebuild`, `copying`, `readings` | finds the source of all keys; gets and gives their values |
-//! | `derived` | the effects that compute a key from other keys, such as RENAME |
-//! | `elements`, `image_rate` | logs and applies images of single elements; limits the rate of those of whole keys |
+//! | `image_rate` | limits the rate of the images of one key |
 //! | `flush`, `retirement` | deletes the keys of the shard: for a client, and when other nodes own them |
 //! | `archive`, `replay`, `losses` | keeps files back to the datastore's last save, and applies them again; reports the writes that are lost all the same |
 //! | `witnesses` | makes sure that a shard is new |
 //! | `files`, `recovery`, `ending` | saves the state, finds the position of a datastore after a restart, and gives up the log |
+//! | `redis`, `cache` | the parts that only Redis needs, and those that only memcached needs |
 
 mod apply;
 mod archive;
-mod audit;
 mod backlog;
 mod batches;
 mod bridge;
 mod cache;
 mod copying;
 mod delivery;
-mod derived;
-mod elements;
 mod ending;
 mod eviction;
 mod execute;
@@ -52,28 +46,20 @@ mod flight;
 mod flush;
 mod held;
 mod image_rate;
-mod insertions;
 mod job;
 mod lacking;
-mod late_deletions;
-mod libraries;
-mod limits;
-mod lives;
 mod losses;
 mod markers;
-mod observe;
 mod open_keys;
-mod outside_flushes;
 mod pace;
 mod readings;
 mod rebuild;
 mod recovery;
+mod redis;
 mod reduction;
 mod replay;
 mod restores;
 mod retirement;
-mod samples;
-mod scripts;
 mod service;
 mod session;
 mod source;
@@ -81,7 +67,6 @@ mod steps;
 mod streams;
 mod truncation;
 mod void;
-mod watching;
 mod witnesses;
 
 use std::collections::VecDeque;
@@ -107,7 +92,7 @@ use crate::store::Store;
 use crate::view::View;
 pub use ending::{Left, Remainder};
 pub use job::{Job, RemoteCaller};
-pub use late_deletions::WRITTEN_LATER;
+pub use redis::late_deletions::WRITTEN_LATER;
 
 #[derive(Clone)]
 pub struct Replica {
@@ -136,24 +121,24 @@ pub struct Replica {
     applied: Vector,
     speculation: void::Speculation,
     held: VecDeque<held::Held>,
-    /// The next batch has no entries, because they would keep a transaction waiting: see `watching`.
+    /// The next batch has no entries, because they would keep a transaction waiting: see `redis::watching`.
     holds_entries: bool,
     window: Window,
 
     session: session::Session,
     markers: markers::Markers,
     pace: pace::Pace,
-    libraries: libraries::Libraries,
-    limits: limits::SizeLimits,
+    libraries: redis::libraries::Libraries,
+    limits: redis::limits::SizeLimits,
     listing: Option<flush::Listing>,
     copying: copying::Copying,
-    overtaken: derived::Overtaken,
+    overtaken: redis::derived::Overtaken,
     image_rate: image_rate::ImageRate,
     questions: readings::Questions,
     eviction: eviction::Eviction,
-    audit: audit::Audit,
-    marks: late_deletions::Marks,
-    samples: samples::Samples,
+    audit: redis::audit::Audit,
+    marks: redis::late_deletions::Marks,
+    samples: redis::samples::Samples,
     retirement: retirement::Retirement,
 }
 

@@ -1,5 +1,5 @@
 //! The effects of RENAME, COPY, BITOP and the STORE commands whose result is too large for a dump: a probe of each source, and
-//! the command itself. `result.lua` chooses between the two forms, and `replica/derived.rs` has the rules of the other replicas.
+//! the command itself. `result.lua` chooses between the two forms, and `replica/redis/derived.rs` has the rules of the other replicas.
 
 use dynomite_protocol::Request;
 use dynomite_protocol::resp::arguments::Arguments;

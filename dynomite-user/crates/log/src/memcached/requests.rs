@@ -40,7 +40,7 @@ pub struct Sent {
     without_key: Option<Vec<u8>>,
 }
 
-/// What a request does if it succeeds.
+/// The change that a request makes if it succeeds.
 enum Change {
     Nothing,
     Put {
@@ -58,7 +58,7 @@ enum Change {
     Flush(Option<u64>),
 }
 
-/// What the round must still do for a request.
+/// The work that a request leaves to its round.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Sequel {
     Nothing,

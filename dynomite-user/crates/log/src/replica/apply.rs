@@ -11,9 +11,9 @@ use dynomite_protocol::resp::{encode, learned};
 
 use super::Replica;
 use super::flight::Flight;
+use super::redis::watching;
 use super::restores::Copy;
 use super::steps::Step;
-use super::watching;
 use crate::context::Context;
 use crate::effect::streams::reads_next_entries;
 use crate::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED};

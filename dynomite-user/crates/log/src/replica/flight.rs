@@ -8,11 +8,11 @@ use dynomite_base::Moment;
 use dynomite_protocol::Database;
 use dynomite_protocol::resp::repair::Sha;
 
-use super::audit::Inquiry;
-use super::insertions::Insertions;
 use super::job::Running;
-use super::outside_flushes::FlushCheck;
 use super::readings::Reading;
+use super::redis::audit::Inquiry;
+use super::redis::insertions::Insertions;
+use super::redis::outside_flushes::FlushCheck;
 use super::steps::Step;
 use crate::batch::Batch;
 use crate::call::Failure;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dynomite_base::Moment;
 
 use super::eviction::Search;
-use super::execute::Planned;
+use super::redis::calls::Planned;
 use crate::call::{Call, Failure, Level, Replies};
 use crate::entry::Term;
 use crate::position::{NodeId, Origin, Vector};

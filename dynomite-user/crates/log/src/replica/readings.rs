@@ -7,7 +7,7 @@ use dynomite_base::Moment;
 
 use super::Replica;
 use super::flight::Flight;
-use super::observe::push_dump;
+use super::redis::observe::push_dump;
 use crate::batch::{Batch, Frames};
 use crate::context::Context;
 use crate::dirty::ANSWER_TIMEOUT;

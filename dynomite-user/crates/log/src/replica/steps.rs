@@ -7,7 +7,7 @@ use super::Replica;
 use super::apply::FAR;
 use super::flight::Flight;
 use super::readings::dump_of;
-use super::watching;
+use super::redis::watching;
 use crate::batch::Frames;
 use crate::context::Context;
 use crate::effect::elements::Element;

@@ -10,11 +10,6 @@ use bytes::Bytes;
 use dynomite_protocol::Database;
 use dynomite_protocol::resp::learned;
 
-use super::Replica;
-use super::apply::Applied;
-use super::flight::Flight;
-use super::image_rate::image_delay;
-use super::steps::Step;
 use crate::batch::Frames;
 use crate::context::Context;
 use crate::dirty::DirtyKey;
@@ -24,6 +19,11 @@ use crate::entry::Entry;
 use crate::merge::{Ending, collection_of};
 use crate::message::Trouble;
 use crate::position::Vector;
+use crate::replica::Replica;
+use crate::replica::apply::Applied;
+use crate::replica::flight::Flight;
+use crate::replica::image_rate::image_delay;
+use crate::replica::steps::Step;
 use crate::rules::Rule;
 use crate::version::Version;
 use crate::view::View;
@@ -56,7 +56,7 @@ fn may_expire(element: &Element) -> bool {
 
 /// The origin of an image.
 impl Replica {
-    pub(super) fn mark_element(&mut self, key: &[u8], element: &Element, cx: &mut Context) {
+    pub(in crate::replica) fn mark_element(&mut self, key: &[u8], element: &Element, cx: &mut Context) {
         if cx.version < Version::HISTORIES {
             self.mark_dirty(key, Trouble::Differs, cx);
         } else if cx.holds(key) {
@@ -65,7 +65,7 @@ impl Replica {
     }
 
     /// Adds the commands that read the due elements of a key. Returns false if the whole key differs.
-    pub(super) fn plan_element_reads(&self, key: &Bytes, flight: &mut Flight, view: &View) -> bool {
+    pub(in crate::replica) fn plan_element_reads(&self, key: &Bytes, flight: &mut Flight, view: &View) -> bool {
         let Some(dirty) = self.dirty.get(key).filter(|dirty| dirty.is_partial()) else { return false };
         let count = COMMANDS_MAX.saturating_sub(flight.batch.count()).max(1);
         let due = dirty.elements_older_than(image_delay(view), view.now).take(count);
@@ -82,7 +82,7 @@ impl Replica {
         true
     }
 
-    pub(super) fn complete_element_reads(
+    pub(in crate::replica) fn complete_element_reads(
         &mut self,
         key: &[u8],
         elements: &[(Element, bool)],
@@ -112,7 +112,7 @@ impl Replica {
 
 /// The other replicas.
 impl Replica {
-    pub(super) fn plan_element_images(
+    pub(in crate::replica) fn plan_element_images(
         &mut self,
         entry: &Entry,
         images: &[Effect],

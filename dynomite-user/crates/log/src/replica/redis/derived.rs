@@ -10,10 +10,6 @@ use bytes::Bytes;
 use dynomite_base::Moment;
 use dynomite_protocol::Database;
 
-use super::Replica;
-use super::apply::concerns;
-use super::flight::Flight;
-use super::steps::Step;
 use crate::context::Context;
 use crate::dirty::ANSWER_TIMEOUT;
 use crate::effect::{Effect, Effects, Head, Kind, derived};
@@ -22,6 +18,10 @@ use crate::merge::{Merged, may_have_expired};
 use crate::message::Trouble;
 use crate::phase::Stop;
 use crate::position::Vector;
+use crate::replica::Replica;
+use crate::replica::apply::concerns;
+use crate::replica::flight::Flight;
+use crate::replica::steps::Step;
 use crate::rules::Rule;
 use crate::view::View;
 
@@ -39,7 +39,7 @@ impl Overtaken {
 /// The origin of a derived effect.
 impl Replica {
     /// Marks the destinations whose sources may have other values at replicas that see no reason to doubt them.
-    pub(super) fn check_own_sources(&mut self, flight: &Flight, effects: &Bytes, cx: &mut Context) {
+    pub(in crate::replica) fn check_own_sources(&mut self, flight: &Flight, effects: &Bytes, cx: &mut Context) {
         // A plain entry does not name the open decisions that the datastore has.
         let has_open = !flight.decides()
             && self.speculation.executed().is_some_and(|last| last.number > flight.applied.get(last.stream));
@@ -76,7 +76,7 @@ impl Replica {
 impl Replica {
     /// Returns true if an entry must wait for the copy of a key that it computes.
     #[inline]
-    pub(super) fn waits_for_copy(&mut self, entry: &Entry, flight: &Flight, view: &View) -> bool {
+    pub(in crate::replica) fn waits_for_copy(&mut self, entry: &Entry, flight: &Flight, view: &View) -> bool {
         let Replica { overtaken: Overtaken(keys), dirty, copying, phase, .. } = self;
         if keys.is_empty() {
             return false;
@@ -90,7 +90,7 @@ impl Replica {
 
     /// Adds the probes of a derived effect, with which `merged` begins unless a later write has overwritten its key.
     /// `is_concurrent`: the window has applied entries that this one has not seen.
-    pub(super) fn plan_sources(
+    pub(in crate::replica) fn plan_sources(
         &self,
         (entry, is_concurrent): (&Entry, bool),
         sources: &[Effect],
@@ -124,7 +124,7 @@ impl Replica {
     }
 
     /// Returns the keys of the selected databases that applied effects with later stamps than a flush have computed.
-    pub(super) fn derived_after(
+    pub(in crate::replica) fn derived_after(
         &self,
         flush: &Entry,
         reached: &Vector,
@@ -140,7 +140,7 @@ impl Replica {
     }
 
     /// A replay keeps a source alive beyond its deadline, until the last effect that reads it.
-    pub(super) fn end_source(
+    pub(in crate::replica) fn end_source(
         &mut self,
         (entry, is_concurrent): (&Entry, bool),
         source: &Effect,
@@ -163,7 +163,13 @@ impl Replica {
     }
 
     /// The replies of a batch are checked in order, so the table says whether the source was dirty when it was read.
-    pub(super) fn on_source(&mut self, key: &[u8], (here, there): (i64, i64), destination: &[u8], cx: &mut Context) {
+    pub(in crate::replica) fn on_source(
+        &mut self,
+        key: &[u8],
+        (here, there): (i64, i64),
+        destination: &[u8],
+        cx: &mut Context,
+    ) {
         self.dirty.on_overwrite(destination, &mut cx.out.records);
         let trouble = self.dirty.trouble(key).or((here.min(0) != there.min(0)).then_some(Trouble::Lacks));
         if let Some(trouble) = trouble.filter(|_| Rule::Sources.holds()) {

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dynomite_protocol::resp::arguments::Arguments;
 
-use super::flight::Flight;
-use super::steps::Step;
 use crate::effect::streams::length_limit;
 use crate::effect::{ABSENT, Effect, Kind};
 use crate::merge::Ending;
 use crate::message::Trouble;
+use crate::replica::flight::Flight;
+use crate::replica::steps::Step;
 
 /// An insertion counts as so many commands toward the size of a batch.
 const COMMANDS: usize = 512;

@@ -12,19 +12,19 @@ use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::resp::{encode, transaction};
 use dynomite_protocol::{Kind, Request, ScriptUse};
 
-use super::Replica;
-use super::execute::Planned;
-use super::flight::Flight;
+use super::calls::Planned;
 use crate::batch::Batch;
 use crate::call::Call;
 use crate::context::Context;
 use crate::recorder::{self, Target, owners};
+use crate::replica::Replica;
+use crate::replica::flight::Flight;
 use crate::version::Version;
 use crate::view::View;
 
 /// The scripts of one call.
 #[derive(Default)]
-pub(super) struct Scripts {
+pub(in crate::replica) struct Scripts {
     /// Each with the address of its request.
     targets: Vec<(usize, Target)>,
     /// The datastore may lack the call's only script, and the call is then executed again.
@@ -95,7 +95,7 @@ impl Replica {
         words
     }
 
-    pub(super) fn plan_script(
+    pub(in crate::replica) fn plan_script(
         &self,
         request: &Request<'_>,
         (call, scripts): (&Call, &Scripts),
@@ -134,7 +134,7 @@ impl Replica {
 }
 
 /// Adds three commands, of which the second one works on the list of records.
-pub(super) fn in_own_database(before: &[&[u8]], after: &[&[u8]], batch: &mut Batch, cx: &Context) {
+pub(in crate::replica) fn in_own_database(before: &[&[u8]], after: &[&[u8]], batch: &mut Batch, cx: &Context) {
     batch.in_own_database(&cx.names, |batch| {
         batch.push_words(&[before, &[cx.names.recording.as_bytes()], after].concat());
     });

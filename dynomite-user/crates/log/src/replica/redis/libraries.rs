@@ -2,9 +2,9 @@
 
 use std::collections::HashSet;
 
-use super::flight::Flight;
-use super::readings::Reading;
 use crate::recorder::{self, Recorder};
+use crate::replica::flight::Flight;
+use crate::replica::readings::Reading;
 
 #[derive(Clone, Default)]
 pub struct Libraries {

@@ -17,8 +17,6 @@ use bytes::Bytes;
 use dynomite_base::Moment;
 use dynomite_protocol::resp::info_fields::value_of;
 
-use super::Replica;
-use super::flight::Flight;
 use super::outside_flushes::{OutsideFlushes, may_have_keys};
 use super::samples::{Lookup, push_deadlines};
 use crate::batch::Frames;
@@ -29,6 +27,8 @@ use crate::key_counts::{Class, KeyCounts, MISSING_MIN, OwnCount, scale};
 use crate::message::{Message, Sample};
 use crate::peers::REPORT_PERIOD;
 use crate::position::NodeId;
+use crate::replica::Replica;
+use crate::replica::flight::Flight;
 use crate::rules::Rule;
 use crate::scan::START;
 use crate::version::Version;
@@ -56,7 +56,7 @@ pub struct Audit {
     new_until: Moment,
     /// The keys that the datastore has evicted since its start, scaled like the counts. `None`: it evicts, and does not tell.
     evicted: Option<u64>,
-    pub(super) flushes: OutsideFlushes,
+    pub(in crate::replica) flushes: OutsideFlushes,
     classes: BTreeMap<Class, ClassState>,
     check: Option<Check>,
     /// A flush is not compared yet with all replicas that may have the keys, for example because they are away.
@@ -272,12 +272,12 @@ impl Audit {
 
 impl Replica {
     /// Returns true if a lack of keys would be a fault.
-    pub(super) fn is_audited(&self, view: &View) -> bool {
+    pub(in crate::replica) fn is_audited(&self, view: &View) -> bool {
         let is_complete = self.phase.is_whole() && view.members.is_owner(view.id) && self.audit.evicted.is_some();
         self.audit.counts.is_some() && is_complete && view.version >= Version::HISTORIES && Rule::Audit.holds()
     }
 
-    pub(super) fn advance_audit(&mut self, cx: &mut Context) {
+    pub(in crate::replica) fn advance_audit(&mut self, cx: &mut Context) {
         if !self.is_audited(cx) || !self.session.is_established() {
             (self.audit.check, self.audit.awaits_witness) = (None, false);
             self.audit.is_stale |= !self.phase.is_whole();
@@ -327,7 +327,7 @@ impl Replica {
     }
 
     /// Adds the reads that follow the entries of a batch.
-    pub(super) fn plan_inquiry(&mut self, flight: &mut Flight, may_write: bool, view: &View) {
+    pub(in crate::replica) fn plan_inquiry(&mut self, flight: &mut Flight, may_write: bool, view: &View) {
         let gives_keys = self.is_audited(view) && self.gives_keys(flight, may_write, view);
         let is_due = self.audit.counts_at <= view.now || self.audit.is_stale && self.phase.is_whole() || gives_keys;
         if self.audit.counts.is_some() && (is_due || self.samples.needs_counts()) {
@@ -345,7 +345,12 @@ impl Replica {
         flight.inquiry.lookups = self.plan_lookups(flight, view);
     }
 
-    pub(super) fn complete_inquiry(&mut self, flight: &mut Flight, replies: &mut Frames<'_>, cx: &mut Context) {
+    pub(in crate::replica) fn complete_inquiry(
+        &mut self,
+        flight: &mut Flight,
+        replies: &mut Frames<'_>,
+        cx: &mut Context,
+    ) {
         let Inquiry { info_at, sample, lookups } = std::mem::take(&mut flight.inquiry);
         let has_met_flush = self.has_met_flush(flight);
         self.audit.flushes.before_info(&flight.flush_check);

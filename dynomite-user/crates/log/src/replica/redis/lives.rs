@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::flight::Flight;
-use super::steps::Step;
 use crate::merge::Ending;
+use crate::replica::flight::Flight;
+use crate::replica::steps::Step;
 
 /// During an update, this deadline marks a key that has existed without one.
 const MARK: &[u8] = b"9000000000001";

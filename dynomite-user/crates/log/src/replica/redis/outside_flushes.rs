@@ -11,8 +11,6 @@ use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::info_fields::{keyspace, value_of};
 use dynomite_protocol::{Database, Databases};
 
-use super::Replica;
-use super::flight::Flight;
 use crate::batch::{Frames, Progress};
 use crate::call::Call;
 use crate::context::Context;
@@ -22,6 +20,8 @@ use crate::key_counts::Class;
 use crate::marker::FlushNote;
 use crate::message::{Content, Sample};
 use crate::position::NodeId;
+use crate::replica::Replica;
+use crate::replica::flight::Flight;
 use crate::rules::Rule;
 use crate::view::View;
 
@@ -223,7 +223,7 @@ impl OutsideFlushes {
 
 impl Replica {
     /// Adds DBSIZE before the first call that needs it in its database, which is selected. Returns true if it has.
-    pub(super) fn plan_size(&self, call: &Call, flight: &mut Flight, view: &View) -> bool {
+    pub(in crate::replica) fn plan_size(&self, call: &Call, flight: &mut Flight, view: &View) -> bool {
         let database = call.database();
         let is_due = (flight.decides() || call.needs_leader)
             && flight.flush_check.sizes.iter().all(|(known, ..)| *known != database.number())
@@ -238,12 +238,12 @@ impl Replica {
     }
 
     /// Returns true if the calls of this batch may have met a flushed database. Call it before the batch's INFO is read.
-    pub(super) fn has_met_flush(&self, flight: &Flight) -> bool {
+    pub(in crate::replica) fn has_met_flush(&self, flight: &Flight) -> bool {
         self.audit.flushes.is_unexpected(flight.flush_check.counted.flatten(), flight.flush_check.own)
     }
 
     /// Takes the sizes and the flushes of a batch. A leader that steps down never proposes it, and its calls go to the next one.
-    pub(super) fn complete_flush_check(&mut self, flight: &Flight, has_met_flush: bool, view: &View) {
+    pub(in crate::replica) fn complete_flush_check(&mut self, flight: &Flight, has_met_flush: bool, view: &View) {
         let (has_evicted, check) = (self.audit.has_evicted(), &flight.flush_check);
         let flushes = &mut self.audit.flushes;
         let later = check.own - check.before_info;

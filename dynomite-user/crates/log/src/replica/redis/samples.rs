@@ -5,14 +5,14 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use dynomite_protocol::Database;
 
-use super::Replica;
-use super::flight::Flight;
 use crate::batch::{Batch, Frames};
 use crate::context::Context;
 use crate::effect::{Kind, integer};
 use crate::key_counts::Class;
 use crate::message::{Message, Sample};
 use crate::position::{NodeId, Vector};
+use crate::replica::Replica;
+use crate::replica::flight::Flight;
 use crate::scan::{START, Scan};
 use crate::view::View;
 
@@ -62,7 +62,7 @@ pub fn push_deadlines<'a>(keys: impl Iterator<Item = &'a Bytes>, batch: &mut Bat
 }
 
 impl Replica {
-    pub(super) fn plan_lookups(&mut self, flight: &mut Flight, view: &View) -> Vec<Lookup> {
+    pub(in crate::replica) fn plan_lookups(&mut self, flight: &mut Flight, view: &View) -> Vec<Lookup> {
         let mut lookups = std::mem::take(&mut self.samples.0);
         lookups.retain(|_| self.phase.is_whole());
         for Lookup { class, cursor, step, .. } in &mut lookups {
@@ -77,7 +77,7 @@ impl Replica {
         lookups
     }
 
-    pub(super) fn complete_lookup(
+    pub(in crate::replica) fn complete_lookup(
         &mut self,
         lookup: Lookup,
         flight: &Flight,
@@ -110,7 +110,7 @@ impl Replica {
     }
 
     /// Returns the keys of the entries and the open decisions behind a position. `None`: any key may have changed.
-    pub(super) fn keys_changed_since(&self, position: &Vector) -> Option<HashSet<Bytes>> {
+    pub(in crate::replica) fn keys_changed_since(&self, position: &Vector) -> Option<HashSet<Bytes>> {
         let effects = self.store.beyond(position).chain(self.election.proposed()).flat_map(|entry| entry.effects());
         let writes = effects.filter(|effect| effect.head.kind != Kind::Message);
         let keys: Option<_> = writes.map(|effect| effect.has_key().then_some(effect.key)).collect();
@@ -118,7 +118,7 @@ impl Replica {
     }
 
     /// Returns true if all replicas must agree on whether the key exists.
-    pub(super) fn is_comparable(&self, key: &[u8], changed: &HashSet<Bytes>, view: &View) -> bool {
+    pub(in crate::replica) fn is_comparable(&self, key: &[u8], changed: &HashSet<Bytes>, view: &View) -> bool {
         view.holds(key) && view.is_in_range(key) && !changed.contains(key) && self.dirty.trouble(key).is_none()
     }
 }

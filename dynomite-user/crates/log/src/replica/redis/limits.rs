@@ -16,12 +16,12 @@ use std::time::Duration;
 use dynomite_base::Moment;
 use dynomite_protocol::resp::arguments::Arguments;
 
-use super::flight::Flight;
-use super::job::Job;
-use super::readings::Reading;
 use crate::batch::sizes::{LIMIT_MIN, SAFE_BYTES, Sizes, transaction_bytes};
 use crate::batch::{Batch, Frames};
 use crate::effect::Value;
+use crate::replica::flight::Flight;
+use crate::replica::job::Job;
+use crate::replica::readings::Reading;
 use crate::view::View;
 
 pub const QUESTION: [&[u8]; 4] = [b"CONFIG", b"GET", b"proto-max-bulk-len", b"client-query-buffer-limit"];
