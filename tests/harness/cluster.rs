@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use dynomite_ring::HashKind;
 
 use crate::address::{Host, PEER_PORT};
 use crate::client::Client;
-use crate::datastore::{Datastore, Kind};
-use crate::netns::Lan;
+use crate::datastore::{Datastore, Kind, newer_memcached};
+use crate::netns::{Lan, Netns};
 use crate::node::{Node, NodeOptions};
 use crate::resp::Value;
 use crate::until::{TIMEOUT, holds_within, until};
@@ -22,6 +23,10 @@ pub struct Shape {
     pub nodes: usize,
     pub kind: Kind,
     pub embedded: bool,
+    /// The datastores are a memcached that can have the log, and not necessarily the system's.
+    pub has_newer_memcached: bool,
+    /// Additional options of every datastore.
+    pub datastore_options: Vec<&'static str>,
     /// Additional lines for every node's pool.
     pub lines: Vec<String>,
 }
@@ -29,7 +34,16 @@ pub struct Shape {
 impl Shape {
     /// A cluster whose nodes use their embedded datastores.
     pub fn embedded(datacenters: usize, racks: usize, nodes: usize) -> Shape {
-        Shape { datacenters, racks, nodes, kind: Kind::Redis, embedded: true, lines: Vec::new() }
+        Shape {
+            datacenters,
+            racks,
+            nodes,
+            kind: Kind::Redis,
+            embedded: true,
+            has_newer_memcached: false,
+            datastore_options: Vec::new(),
+            lines: Vec::new(),
+        }
     }
 
     pub fn redis(datacenters: usize, racks: usize, nodes: usize) -> Shape {
@@ -41,8 +55,38 @@ impl Shape {
         Shape::redis(datacenters, racks, nodes).line("replication: auto")
     }
 
+    /// A cluster of the system's memcached, with plain replication whatever its version is.
     pub fn memcached(datacenters: usize, racks: usize, nodes: usize) -> Shape {
         Shape { kind: Kind::Memcached, ..Shape::redis(datacenters, racks, nodes) }
+    }
+
+    /// A cluster of a memcached that can have the log, with plain replication.
+    pub fn newer_memcached(datacenters: usize, racks: usize, nodes: usize) -> Shape {
+        Shape { has_newer_memcached: true, ..Shape::memcached(datacenters, racks, nodes) }
+    }
+
+    /// The same as `log`, for memcached.
+    pub fn memcached_log(datacenters: usize, racks: usize, nodes: usize) -> Shape {
+        Shape::newer_memcached(datacenters, racks, nodes).line("replication: auto")
+    }
+
+    #[must_use]
+    pub fn datastore_options(mut self, options: &[&'static str]) -> Shape {
+        self.datastore_options.extend(options);
+        self
+    }
+
+    /// Starts a datastore for one member, or reports that the test is skipped.
+    pub fn start_datastore(&self) -> Option<Datastore> {
+        self.start_datastore_at(Host::fresh(), None)
+    }
+
+    fn start_datastore_at(&self, host: Host, netns: Option<Arc<Netns>>) -> Option<Datastore> {
+        let options = &self.datastore_options;
+        match self.has_newer_memcached {
+            true => Some(Datastore::start_program(self.kind, newer_memcached()?, options, host, netns)),
+            false => Datastore::start_at(self.kind, options, host, netns),
+        }
     }
 
     #[must_use]
@@ -114,8 +158,8 @@ impl Cluster {
             let machine = lan.map(|lan| lan.machines()[number].clone());
             let mut datastore = match (shape.embedded, &machine) {
                 (true, _) => None,
-                (false, None) => Some(Datastore::start(shape.kind)?),
-                (false, Some((host, netns))) => Some(Datastore::start_at(shape.kind, &[], *host, Some(netns.clone()))?),
+                (false, None) => Some(shape.start_datastore()?),
+                (false, Some((host, netns))) => Some(shape.start_datastore_at(*host, Some(netns.clone()))?),
             };
             datastore.iter_mut().zip(programs.get(number)).for_each(|(one, program)| one.restart_as(program.clone()));
             let mut settings = settings(&shape, place, places, datastore.as_ref());

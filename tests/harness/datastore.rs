@@ -49,7 +49,15 @@ pub fn with_newer(test: impl Fn()) {
 
 /// Returns one of these programs, or reports that it is missing.
 pub fn newer(package: &str) -> Option<PathBuf> {
-    let program = tools().join(package).join("bin").join(package);
+    installed(tools().join(package).join("bin").join(package))
+}
+
+/// Returns a memcached that can have the log, which `cargo xtask test` installs, or reports that it is missing.
+pub fn newer_memcached() -> Option<PathBuf> {
+    installed(tools().join("bin/memcached"))
+}
+
+fn installed(program: PathBuf) -> Option<PathBuf> {
     if !program.is_file() {
         skip(&format!("{} is missing", program.display()));
     }
@@ -77,11 +85,22 @@ impl Datastore {
                 .or_else(|| need("redis-server"))?,
             Kind::Memcached => need("memcached")?,
         };
+        Some(Datastore::start_program(kind, program, options, host, netns))
+    }
+
+    /// The same with a given program.
+    pub fn start_program(
+        kind: Kind,
+        program: PathBuf,
+        options: &[&str],
+        host: Host,
+        netns: Option<Arc<Netns>>,
+    ) -> Datastore {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let options = options.iter().map(ToString::to_string).collect();
         let mut datastore = Datastore { kind, host, netns, program, options, directory, process: None };
         datastore.restart();
-        Some(datastore)
+        datastore
     }
 
     pub fn redis() -> Option<Datastore> {
@@ -90,6 +109,11 @@ impl Datastore {
 
     pub fn memcached() -> Option<Datastore> {
         Datastore::start(Kind::Memcached)
+    }
+
+    /// Starts a memcached that can have the log, with additional options.
+    pub fn newer_memcached(options: &[&str]) -> Option<Datastore> {
+        Some(Datastore::start_program(Kind::Memcached, newer_memcached()?, options, Host::fresh(), None))
     }
 
     pub fn address(&self) -> SocketAddr {

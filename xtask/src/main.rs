@@ -2,6 +2,7 @@
 //! add three lines here (`mod`, a variant of `Task`, an arm of `main`).
 
 mod apps;
+mod apt;
 mod arch;
 mod bench;
 mod build;

@@ -2,12 +2,15 @@
 //! Owns: the list of programs. As root they are installed. Otherwise the command to install them is printed, and the
 //! tests that need them are skipped with a message.
 
+mod memcached;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 
 use crate::shell;
+pub use memcached::newer_memcached;
 
 /// A program and the package that contains it.
 pub struct Need {
@@ -31,6 +34,7 @@ pub const TESTS: &[Need] = &[
     need("redis-server", "redis-server"),
     need("redis-cli", "redis-tools"),
     need("memcached", "memcached"),
+    need("memccapable", "libmemcached-tools"),
     need("python3", "python3"),
     need("ip", "iproute2"),
     need("promtool", "prometheus"),
@@ -106,7 +110,7 @@ fn apt() -> std::process::Command {
 /// Installs clients in other languages below `target/tools` for the tests. If it fails, only their tests are skipped.
 pub fn bring_clients() {
     if let Err(error) = python_client() {
-        eprintln!("cannot install redis-py, its tests will be skipped: {error:#}");
+        eprintln!("cannot install redis-py and pymemcache, their tests will be skipped: {error:#}");
     }
     distribution_client();
     if let Err(error) = node_packages() {
@@ -114,12 +118,15 @@ pub fn bring_clients() {
     }
 }
 
-/// Installs current datastores from conda-forge below `target/tools`. If that fails, only their tests are skipped.
+/// Installs current datastores below `target/tools`. If that fails, only their tests are skipped.
 pub fn bring_newer_datastores() {
     for (package, version) in [VALKEY, REDIS] {
         if let Err(error) = newer_datastore((package, version)) {
             eprintln!("cannot install {package} {version}, its tests will be skipped: {error:#}");
         }
+    }
+    if let Err(error) = newer_memcached() {
+        eprintln!("cannot install memcached 1.6.27 or later, its tests will be skipped: {error:#}");
     }
 }
 
@@ -168,9 +175,13 @@ pub fn install_once(
     Ok(place)
 }
 
+/// Two clients, and what runs the tests that come with pymemcache.
+const PYTHON_PACKAGES: &[(&str, &str)] =
+    &[("redis", "redis>=6"), ("pymemcache", "pymemcache>=4"), ("pytest", "pytest>=8")];
+
 fn python_client() -> Result<()> {
     let place = tools().join("python");
-    if place.join("redis").is_dir() {
+    if PYTHON_PACKAGES.iter().all(|(name, _)| place.join(name).is_dir()) {
         return Ok(());
     }
     if !shell::program("python3").args(["-m", "pip", "--version"]).output().is_ok_and(|output| output.status.success())
@@ -180,7 +191,7 @@ fn python_client() -> Result<()> {
     fs::create_dir_all(&place)?;
     let mut command = shell::program("python3");
     command.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--root-user-action=ignore"]);
-    shell::run(command.arg("--target").arg(&place).args(["redis>=6", "pymemcache>=4"]))
+    shell::run(command.arg("--target").arg(&place).args(PYTHON_PACKAGES.iter().map(|(_, package)| package)))
 }
 
 /// One test uses the distribution's older redis-py.

@@ -1,8 +1,8 @@
 //! Common functions: paths of the repository, and running other programs with useful error messages.
 
-use std::env;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::{env, fs};
 
 use anyhow::{Context, Result, bail};
 
@@ -72,6 +72,11 @@ pub fn find(name: &str) -> Option<PathBuf> {
         .chain(["/usr/sbin".into(), "/usr/local/sbin".into(), "/sbin".into()])
         .map(|directory| directory.join(name))
         .find(|file| file.is_file())
+}
+
+/// Returns the paths in a directory.
+pub fn entries(place: &Path) -> Result<Vec<PathBuf>> {
+    fs::read_dir(place)?.map(|entry| Ok(entry?.path())).collect()
 }
 
 fn words(command: &Command) -> String {
