@@ -10,7 +10,7 @@ use dynomite_tests::address::{CLIENT_PORT, PEER_PORT, STATS_PORT};
 use dynomite_tests::need::{find, need, skip};
 use dynomite_tests::node::{dynomite, serves};
 use dynomite_tests::process::Process;
-use dynomite_tests::{Datastore, Host, Kind, Netns, TIMEOUT, until};
+use dynomite_tests::{Datastore, Host, Kind, Netns, Node, NodeOptions, TIMEOUT, Value, until};
 use tempfile::TempDir;
 
 /// How a node is started: a program and its arguments that precede those of the daemon.
@@ -265,4 +265,20 @@ fn locked_down_kernels_show_programs_nothing() {
     let wrapper = ["setpriv", "--"];
     Context { wrapper: &wrapper, server: &datastore.server(), kernel: "", daemon: &Copy::new() }
         .check("the kernel is locked down (confidentiality)");
+}
+
+/// `cargo xtask kernels` also runs this on a kernel whose fast path would repeat parts of these values.
+#[test]
+fn large_values_are_intact_whatever_the_self_test_finds() {
+    let _alone = crate::alone();
+    let (Some(_), Some(datastore)) = (crate::cgroup(), Datastore::redis()) else { return };
+    let node = Node::start(NodeOptions::before(&datastore).line("kernel: {mode: auto}"));
+    until("the self-test is over", || node.log().contains("fast path: o"));
+    let log = node.log();
+    assert!(log.contains("fast path: on") || log.contains("bytes as written"), "{log}");
+    let (mut client, value) = (node.client(), (0..12_000).map(|number| number.to_string()).collect::<String>());
+    assert_eq!(client.call(["SET", "k", &value]), Value::ok());
+    for _ in 0..50 {
+        assert!(client.ask("GET k") == Value::bulk(&value));
+    }
 }

@@ -20,7 +20,7 @@ use crate::{children, setup, shell, test};
 
 #[derive(clap::Args, Default)]
 pub struct Args {
-    /// Only these kernels (`5.10`, `6.1`, `6.12`)
+    /// Only these kernels (`5.10`, `6.1`, `6.12`, `6.1.196`)
     kernels: Vec<String>,
     /// Only tests whose names contain one of these texts
     #[arg(long)]
@@ -39,7 +39,7 @@ pub struct Args {
 /// A kernel and its package.
 pub struct Kernel {
     pub name: &'static str,
-    /// Prefix of the package name; `-cloud-amd64` follows the version. The newest version is taken.
+    /// Prefix of the package name; `-cloud-amd64` follows the version. The newest version is taken, unless it is in `DEFECTIVE`.
     pub package: &'static str,
     /// The release of the distribution that contains it, if it is not the one of this machine.
     pub release: Option<&'static str>,
@@ -53,6 +53,13 @@ pub const KERNELS: &[Kernel] = &[
     Kernel { name: "6.1", package: "linux-image-6.1.0-", release: None, lacks: "FIONREAD does not count replies" },
     Kernel { name: "6.12", package: "linux-image-6.12.", release: None, lacks: "no cgroup of version 1" },
 ];
+
+/// Kernels on which the fast path cannot work, each with the whole name of its package. They run only `REFUSAL_TEST`.
+const DEFECTIVE: &[Kernel] = &[
+    // `tcp_bpf_sendmsg` adds up the results of `sk_msg_memcopy_from_iter`, which here returns only the size of its last piece.
+    Kernel { name: "6.1.196", package: "linux-image-6.1.0-60-cloud-amd64", release: None, lacks: "bytes as written" },
+];
+const REFUSAL_TEST: &str = "without::large_values_are_intact_whatever_the_self_test_finds";
 
 impl Kernel {
     /// Returns true if a test with this verdict has passed, or needs a feature that this kernel lacks.
@@ -86,8 +93,12 @@ pub fn run(args: Args) -> Result<()> {
     let all = test_names(&tests)?;
     let is_wanted = |kernel: &Kernel| args.kernels.is_empty() || args.kernels.iter().any(|name| name == kernel.name);
     let (seed, mut rows) = (test::given_seed()?.unwrap_or(0), Vec::new());
-    for (number, kernel) in KERNELS.iter().enumerate().filter(|(_, kernel)| is_wanted(kernel)) {
-        let (start, names) = (Instant::now(), selection::select(&all, &args, seed, number)?);
+    for (number, kernel) in KERNELS.iter().chain(DEFECTIVE).enumerate().filter(|(_, kernel)| is_wanted(kernel)) {
+        let names = match number < KERNELS.len() {
+            true => selection::select(&all, &args, seed, number)?,
+            false => selection::select(&all, &Args { filter: vec![REFUSAL_TEST.into()], ..Args::default() }, seed, 0)?,
+        };
+        let start = Instant::now();
         let result = one(kernel, &daemon, &tests, &names, &args);
         rows.push(Row { kernel, names, time: start.elapsed(), result });
     }

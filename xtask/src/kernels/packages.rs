@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use super::Kernel;
+use super::{DEFECTIVE, Kernel};
 use crate::apt::Apt;
 use crate::shell::entries;
 
@@ -18,11 +18,18 @@ pub struct Files {
 
 pub fn unpack(kernel: &Kernel, place: &Path) -> Result<Files> {
     if let Ok(files) = files(place) {
-        return Ok(files);
+        let release = files.modules.file_name().unwrap_or_default().display();
+        if is_defective(kernel.package) || !is_defective(&format!("linux-image-{release}")) {
+            return Ok(files);
+        }
+        fs::remove_dir_all(place)?;
     }
     fs::create_dir_all(place)?;
     let apt = Apt::new(kernel.release, place)?;
-    let package = newest(&apt.names(kernel.package)?, kernel.package).context("no such package at the mirrors")?;
+    let package = match is_defective(kernel.package) {
+        true => kernel.package.to_owned(),
+        false => newest(&apt.names(kernel.package)?, kernel.package).context("no such package at the mirrors")?,
+    };
     apt.unpack(&[&package], place)?;
     files(place)
 }
@@ -36,13 +43,17 @@ fn files(place: &Path) -> Result<Files> {
     Ok(Files { vmlinuz: first(&place.join("boot"), "vmlinuz-")?, modules: first(&place.join("lib/modules"), "")? })
 }
 
-/// Returns the highest version among package names with this prefix.
+fn is_defective(package: &str) -> bool {
+    DEFECTIVE.iter().any(|kernel| kernel.package == package)
+}
+
+/// Returns the highest version among package names with this prefix, without the defective ones.
 fn newest(names: &[String], prefix: &str) -> Option<String> {
     let version = |name: &str| -> Option<u32> {
         let rest = name.strip_prefix(prefix)?.strip_suffix("-cloud-amd64")?;
         rest.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
     };
-    names.iter().filter(|name| version(name).is_some()).max_by_key(|name| version(name)).cloned()
+    names.iter().filter(|name| version(name).is_some() && !is_defective(name)).max_by_key(|name| version(name)).cloned()
 }
 
 #[cfg(test)]
@@ -56,6 +67,7 @@ mod tests {
             "linux-image-6.1.0-9-cloud-amd64",
             "linux-image-6.1.0-10-cloud-amd64",
             "linux-image-6.1.0-11-amd64",
+            DEFECTIVE[0].package,
         ]);
         assert_eq!(newest(&list, "linux-image-6.1.0-").as_deref(), Some("linux-image-6.1.0-10-cloud-amd64"));
         let list = names(&[

@@ -80,7 +80,9 @@ fn long_reply(rig: &Rig) -> TrialResult {
         line.asks(&get("key"))?;
         let part_len = whole.len() / parts + 1;
         for part in whole.chunks(part_len) {
-            line.store.write_all(part)?;
+            // Linux 6.1.196 sends all bytes, but counts only those in the last page, so a writer would send others twice.
+            let written = line.store.write(part)?;
+            hold!(written == part.len(), "the kernel reports {written} of {} bytes as written", part.len());
         }
         line.receives(&whole)?;
     }
