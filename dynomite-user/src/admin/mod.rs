@@ -197,11 +197,7 @@ impl Admin {
 
     fn sections(&self) -> Vec<Section> {
         let mut datastore = Section::new("datastore");
-        datastore.gauge(
-            "up",
-            "0 while this node cannot connect to its datastore, or is refused",
-            (!self.is_datastore_away()).into(),
-        );
+        datastore.gauge("up", "0 if connecting fails or is refused", (!self.is_datastore_away()).into());
         self.vitals.describe_datastore(&mut datastore);
         let own = [datastore].into_iter().chain(vitals::certificates(self)).chain(self.vitals.check());
         self.sections.iter().flat_map(|part| part.sections()).chain(own).collect()

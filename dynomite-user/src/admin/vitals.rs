@@ -95,7 +95,7 @@ impl Vitals {
 
     pub(super) fn describe_datastore(&self, section: &mut Section) {
         let state = lock(&self.state);
-        section.counter("slow_seconds", "seconds with a reply that took over 100 ms", state.slow_seconds);
+        section.counter("slow_seconds", "seconds with a reply over 100 ms", state.slow_seconds);
         if let Some(datastore) = fresh(&state.datastore) {
             section.gauge("memory_bytes", "the datastore's used_memory after the last scrape", datastore.memory_bytes);
             section.gauge("memory_max_bytes", "the datastore's maxmemory; 0: no limit", datastore.memory_bytes_max);

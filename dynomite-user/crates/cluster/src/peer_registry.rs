@@ -237,7 +237,7 @@ impl Sections for PeerRegistry {
         show(&|section, peer| {
             let counts = lock(&peer.counts);
             let (recent, all) = (peers::latency(&counts), peers::latencies(&counts));
-            section.durations("latency", "from a request to this peer to its reply", recent, all);
+            section.durations("latency", "from request to reply", recent, all);
         });
         show(&|section, peer| {
             let latency = peers::latency(&lock(&peer.counts));

@@ -67,7 +67,7 @@ impl Sections for Cluster {
         section.gauge("state", "1 for the state of this node", 1);
         section.labelled("state", self.control.node.state().name());
         let unconfirmed = lock(&self.news.unconfirmed).len() as u64;
-        section.gauge("unconfirmed", "nodes that others name, and that have no range yet", unconfirmed);
+        section.gauge("unconfirmed", "nodes named by others, with no range yet", unconfirmed);
         let mut refusals = BTreeMap::new();
         for refusal in self.control.members.verifier.refusals(self.clock.now()) {
             refusals.entry(refusal.address).or_insert(refusal.mismatch);

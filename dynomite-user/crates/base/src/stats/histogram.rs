@@ -162,14 +162,14 @@ const fn of(
 }
 
 histograms! {
-    latency_read, Microseconds, of("latency_seconds", "class", "read"), "from a client's request to its reply; what the kernel answers is not measured";
+    latency_read, Microseconds, of("latency_seconds", "class", "read"), "from request to reply, unless the kernel answers";
     latency_write, Microseconds, of("latency_seconds", "class", "write"), "from a client's write to its reply";
     latency_blocking, Microseconds, of("latency_seconds", "class", "blocking"), "from a client's blocking command (BLPOP) to its reply";
     payload_size, Bytes, alone("write_size_bytes"), "size of client write requests";
     reply_size, Bytes, alone("reply_size_bytes"), "size of replies to clients";
     cross_region_rtt, Microseconds, None, "from a request to a peer of another datacenter to its reply";
     cross_zone_latency, Microseconds, None, "from a request to a peer of this datacenter to its reply";
-    server_latency, Microseconds, alone("datastore_latency_seconds"), "from a request to the datastore to its reply";
+    server_latency, Microseconds, alone("datastore_latency_seconds"), "from request to reply";
     server_queue_wait, Microseconds, alone("datastore_wait_seconds"), "wait before sending to the datastore";
     cross_zone_queue_wait, Microseconds, of("peers_wait_seconds", "datacenter", "own"), "wait before sending to a peer";
     cross_region_queue_wait, Microseconds, of("peers_wait_seconds", "datacenter", "other"), "wait before sending to a peer of another datacenter";

@@ -44,7 +44,7 @@ pub fn metrics(
 ) -> String {
     let text = String::with_capacity(32 * 1024);
     let mut out = Exposition { text, format, common_labels: Vec::new(), written: HashSet::new(), is_repeated: false };
-    out.head("dynomite_build_info", MetricType::Gauge, "the version, datacenter and rack of this node");
+    out.head("dynomite_build_info", MetricType::Gauge, "version, datacenter and rack");
     let place = [
         ("version", &identity.version),
         ("host", &identity.host_name),
@@ -181,18 +181,13 @@ impl Exposition<'_> {
             (
                 "resident_memory_max_bytes",
                 MetricType::Gauge,
-                "the highest resident memory so far",
+                "peak resident memory",
                 process.memory_max_kb as f64 * 1024.0,
             ),
             ("virtual_memory_bytes", MetricType::Gauge, "address space", virtual_bytes as f64),
             ("open_fds", MetricType::Gauge, "open files and sockets", open_files as f64),
             ("max_fds", MetricType::Gauge, "the limit of open file descriptors", files_max as f64),
-            (
-                "start_time_seconds",
-                MetricType::Gauge,
-                "the start time of the process, in seconds since 1970",
-                started_at as f64,
-            ),
+            ("start_time_seconds", MetricType::Gauge, "start time since 1970", started_at as f64),
         ] {
             let name = format!("process_{name}");
             self.head(&name, kind, help);

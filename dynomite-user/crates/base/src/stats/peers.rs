@@ -55,9 +55,9 @@ impl PeerStat {
 stats! {
     requests, Counter, "requests meant for this peer, sent or not";
     replies, Counter, "replies of this peer, including errors of its datastore";
-    errors, Counter, "requests to this peer that got no reply";
-    timeouts, Counter, "requests without a reply at their deadline";
-    missed_writes, Counter, "writes that this peer did not apply or confirm, unlike others";
+    errors, Counter, "requests that got no reply";
+    timeouts, Counter, "requests that timed out";
+    missed_writes, Counter, "writes that only other replicas confirmed";
     skipped_messages, Counter, "messages (PUBLISH) that were not sent to it, because it runs C Dynomite";
     late_writes, Counter, "writes that this peer confirmed after their client had been answered";
     replication_lag_micros, Counter, "total delay of the writes that this peer confirmed after their client had been answered";

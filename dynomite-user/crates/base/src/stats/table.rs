@@ -157,12 +157,12 @@ stats! {
         reply_too_large, Counter, "replies refused: reply_bytes_max reached";
         client_wakeups, Counter, "times a worker thread woke up, for any reason";
         client_flushes, Counter, "writes to client sockets";
-        datastore_connections, Gauge, "connections to the datastore that are up";
+        datastore_connections, Gauge, "open connections";
         datastore_connects, Counter, "connections to the datastore that came up";
         datastore_connects_failed, Counter, "failed attempts to connect to the datastore";
         datastore_refuses, Gauge, "workers whose connections the datastore does not serve: it wants a password, or loads its data";
-        datastore_silent, Gauge, "workers whose requests the datastore has not answered for two seconds";
-        datastore_own_connections, Gauge, "datastore connections for one client's WATCH, subscription or block";
+        datastore_silent, Gauge, "workers that have had no reply for 2 s";
+        datastore_own_connections, Gauge, "connections for a WATCH, subscription or block";
         datastore_timeouts, Counter, "requests the datastore did not answer within timeout";
         datastore_shed, Counter, "requests refused: the queue of the connection to the datastore is full";
         datastore_unreachable, Counter, "requests refused: there is no connection to the datastore";

@@ -39,41 +39,41 @@ pub const GROUPS: &[(Visibility, &[Metric])] = &[
 
 /// Metrics for dashboards and alerts, and for the load of a node.
 const CORE: &[Metric] = metrics! {
-    "client_requests_total" "requests of clients, also invalid ones", "": "" client_requests;
-    "client_accepted_total" "client connections accepted", "": "" client_accepted;
-    "client_disconnects_total" "client connections that ended", "reason":
+    "client_requests_total" "requests, also invalid ones", "": "" client_requests;
+    "client_accepted_total" "accepted connections", "": "" client_accepted;
+    "client_disconnects_total" "ended connections", "reason":
         "closed" client_eof, "error" client_err;
     "received_bytes_total" "bytes read", "from":
         "client" client_bytes_in, "datastore" datastore_bytes_in, "peer" peer_bytes_in;
     "sent_bytes_total" "bytes written", "to":
         "client" client_bytes_out, "datastore" datastore_bytes_out, "peer" peer_bytes_out;
-    "request_errors_total" "requests answered with an error of this node", "": "" forward_error;
-    "requests_refused_total" "requests of clients that a limit or a rule has refused", "reason":
+    "request_errors_total" "error replies made by this node", "": "" forward_error;
+    "requests_refused_total" "requests refused by a limit or rule", "reason":
         "busy" client_shed, "datastore_busy" datastore_shed, "datastore_away" datastore_unreachable,
         "peer_busy" peer_shed, "unsupported" client_refused_commands, "c_peer" peer_untranslatable,
         "not_permitted" client_denied, "node_state" state_refused, "request_too_large" request_too_large,
         "reply_too_large" reply_too_large;
-    "connections_refused_total" "connections closed before they were served", "reason":
+    "connections_refused_total" "connections closed unserved", "reason":
         "client_limit" client_connections_refused, "peer_limit" peer_connections_refused,
         "no_request" unproven_connections_closed, "no_member" peer_strangers_refused,
         "plaintext" peer_plaintext_refused;
-    "requests_in_progress" "requests of clients and peers without a reply", "": "" alloc_msgs;
-    "datastore_connects_total" "attempts to connect to the datastore", "result":
+    "requests_in_progress" "unanswered client and peer requests", "": "" alloc_msgs;
+    "datastore_connects_total" "connection attempts", "result":
         "connected" datastore_connects, "failed" datastore_connects_failed;
-    "datastore_disconnects_total" "datastore connections that ended", "reason":
+    "datastore_disconnects_total" "ended connections", "reason":
         "closed" server_eof, "error" server_err, "timeout" server_timedout;
     "datastore_requests_total" "requests for the datastore", "kind": "read" read_requests, "write" write_requests;
-    "datastore_queue_requests" "requests for the datastore that have no reply yet", "stage": "waiting" in_queue, "sent" out_queue;
-    "datastore_timeouts_total" "requests that the datastore did not answer within timeout", "": "" datastore_timeouts;
+    "datastore_queue_requests" "unanswered requests", "stage": "waiting" in_queue, "sent" out_queue;
+    "datastore_timeouts_total" "requests that timed out", "": "" datastore_timeouts;
 };
 
 const OF_CLUSTERS: &[Metric] = metrics! {
     "quorum_requests_total" "requests to several replicas", "result":
         "agreed" quorum_agreed, "differed" quorum_mismatches, "failed" quorum_lost;
-    "read_repairs_total" "repairs of replicas after a read", "result":
+    "read_repairs_total" "repairs after reads", "result":
         "done" read_repairs, "failed" read_repairs_failed;
     "inbound_peer_connections" "connections from peers", "": "" dnode_client_connections;
-    "replicas_avoided" "replicas asked last because they were slow; each worker counts", "": "" replicas_avoided;
+    "replicas_avoided" "slow replicas asked last, summed over workers", "": "" replicas_avoided;
     "writes_parked" "writes that wait for the state of this node", "": "" writes_parked;
     "topology_epoch" "version of the topology in use", "": "" topology_epoch;
 };
