@@ -67,7 +67,14 @@ fn requests_and_replies_come_to_the_same() {
     // The client disconnects before the reply: the datastore is notified, and answers that it has nothing.
     let mut gone = node.client();
     gone.send(&words("BLPOP none 0"));
-    until("it waits", || node.stat("alloc_msgs") == 1);
+    // The node can unblock it only after the datastore has told the id of its connection. Until then it drops the request.
+    let mut direct = datastore.client();
+    until("it waits", || {
+        direct.send(&words("INFO clients"));
+        String::from_utf8_lossy(&direct.frame()).contains("blocked_clients:1") && node.stat("alloc_msgs") == 1
+    });
+    // The datastore has written that id before it reads another request.
+    direct.ask("PING");
     drop(gone);
     until("it is over", || since() == [requests + 1, requests + 1, 3, 0, 1]);
 }
