@@ -19,6 +19,16 @@ pub fn far(topology: &Topology, token: Token) -> impl Iterator<Item = impl Itera
     topology.datacenters()[1..].iter().map(move |datacenter| owners(datacenter, token))
 }
 
+/// Sorts the token's replicas of our datacenter in the order in which they lead in plain replication. That order is the same at
+/// every node, and for all tokens with the same owners.
+pub fn sort_leaders<T>(topology: &Topology, token: Token, replicas: &mut [T], peer_of: impl Fn(&T) -> PeerId) {
+    replicas.sort_by_key(|replica| topology.node(peer_of(replica)).map(|node| &node.rack));
+    // The racks are sorted by name, and all nodes know the first token of a node.
+    let owner = topology.own_datacenter().racks.first().and_then(|rack| rack.continuum.owner(token));
+    let first = owner.and_then(|owner| topology.node(owner)?.tokens.first()).map_or(0, |token| token.0 as usize);
+    replicas.rotate_left(first % replicas.len().max(1));
+}
+
 #[inline]
 fn owners(datacenter: &Datacenter, token: Token) -> impl Iterator<Item = PeerId> + '_ {
     datacenter.racks_from_nearest().filter_map(move |rack| rack.continuum.owner(token))

@@ -80,6 +80,8 @@ pub enum Replay {
     ReadGroup,
     /// The replicas get the keys that have changed: see `resp::results`.
     Result,
+    /// A write of memcached that depends on the item: see `memcache::replay`.
+    Item,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

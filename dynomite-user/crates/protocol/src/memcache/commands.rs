@@ -1,7 +1,7 @@
 //! The command table of memcached.
 //! Owns: properties that only this protocol has. The decoder, `rewrite`, the reply scanner and `quiet` read them here.
 
-use crate::commands::{Across, Command, CommandFamily, Flags, Keys, Kind, Needs, Routing, Verb};
+use crate::commands::{Across, Command, CommandFamily, Flags, Keys, Kind, Needs, Replay, Routing, Verb};
 use crate::reply::Expect;
 
 /// A command with the properties that only this protocol needs.
@@ -106,8 +106,8 @@ impl MemcacheCommand {
         MemcacheCommand { command: self.command.tally(tally), ..self }
     }
 
-    const fn answered_by_leader(self) -> MemcacheCommand {
-        MemcacheCommand { command: self.command.answered_by_leader(), ..self }
+    const fn led(self) -> MemcacheCommand {
+        MemcacheCommand { command: self.command.led(Replay::Item), ..self }
     }
 
     const fn fast(self) -> MemcacheCommand {
@@ -131,13 +131,16 @@ pub static ROWS: [MemcacheCommand; COUNT] = [
     MemcacheCommand::new(GAT, "gat", Form::GetAndTouch, (1, MANY), Write, Values).tally(CommandFamily::Get),
     MemcacheCommand::new(GATS, "gats", Form::GetAndTouch, (1, MANY), Write, Values).tally(CommandFamily::Get),
     MemcacheCommand::new(SET, "set", Form::Store, (4, 5), Write, Line).c_peer(4).tally(CommandFamily::Set),
-    MemcacheCommand::new(ADD, "add", Form::Store, (4, 5), Write, Line)
+    MemcacheCommand::new(ADD, "add", Form::Store, (4, 5), Write, Line).c_peer(4).tally(CommandFamily::Set).led(),
+    MemcacheCommand::new(REPLACE, "replace", Form::Store, (4, 5), Write, Line)
         .c_peer(4)
         .tally(CommandFamily::Set)
-        .answered_by_leader(),
-    MemcacheCommand::new(REPLACE, "replace", Form::Store, (4, 5), Write, Line).c_peer(4).tally(CommandFamily::Set),
-    MemcacheCommand::new(APPEND, "append", Form::Store, (4, 5), Write, Line).c_peer(4).tally(CommandFamily::Set),
-    MemcacheCommand::new(PREPEND, "prepend", Form::Store, (4, 5), Write, Line).c_peer(4).tally(CommandFamily::Set),
+        .led(),
+    MemcacheCommand::new(APPEND, "append", Form::Store, (4, 5), Write, Line).c_peer(4).tally(CommandFamily::Set).led(),
+    MemcacheCommand::new(PREPEND, "prepend", Form::Store, (4, 5), Write, Line)
+        .c_peer(4)
+        .tally(CommandFamily::Set)
+        .led(),
     MemcacheCommand::new(CAS, "cas", Form::Cas, (5, 6), Write, Line)
         .c_peer(5)
         .needs(Needs::OneReplica)
@@ -145,11 +148,11 @@ pub static ROWS: [MemcacheCommand; COUNT] = [
     MemcacheCommand::new(INCR, "incr", Form::Arithmetic, (2, 3), Write, Line)
         .c_peer(2)
         .tally(CommandFamily::IncrDecr)
-        .answered_by_leader(),
+        .led(),
     MemcacheCommand::new(DECR, "decr", Form::Arithmetic, (2, 3), Write, Line)
         .c_peer(2)
         .tally(CommandFamily::IncrDecr)
-        .answered_by_leader(),
+        .led(),
     MemcacheCommand::new(TOUCH, "touch", Form::Touch, (2, 3), Write, Line).c_peer(2),
     MemcacheCommand::new(DELETE, "delete", Form::Delete, (1, 3), Write, Line).c_peer(1).tally(CommandFamily::Del),
     MemcacheCommand::new(MG, "mg", Form::Meta, (1, MANY), Read, Meta).tally(CommandFamily::Get),
@@ -159,11 +162,9 @@ pub static ROWS: [MemcacheCommand; COUNT] = [
         .tally(CommandFamily::Get),
     // An `mg` that changes the item: touch, vivify, recache.
     MemcacheCommand::new(MG_WRITE, "mg", Form::Meta, (1, MANY), Write, Meta).tally(CommandFamily::Get),
-    MemcacheCommand::new(MS, "ms", Form::MetaStore, (1, MANY), Write, Meta).tally(CommandFamily::Set),
+    MemcacheCommand::new(MS, "ms", Form::MetaStore, (1, MANY), Write, Meta).tally(CommandFamily::Set).led(),
     MemcacheCommand::new(MD, "md", Form::Meta, (1, MANY), Write, Meta).tally(CommandFamily::Del),
-    MemcacheCommand::new(MA, "ma", Form::Meta, (1, MANY), Write, Meta)
-        .tally(CommandFamily::IncrDecr)
-        .answered_by_leader(),
+    MemcacheCommand::new(MA, "ma", Form::Meta, (1, MANY), Write, Meta).tally(CommandFamily::IncrDecr).led(),
     // `ms`, `md` and `ma` that compare a cas unique.
     MemcacheCommand::new(MS_CAS, "ms", Form::MetaStore, (1, MANY), Write, Meta)
         .needs(Needs::OneReplica)

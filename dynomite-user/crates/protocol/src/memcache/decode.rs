@@ -89,6 +89,14 @@ impl Default for Decoder {
 }
 
 impl Decoder {
+    /// Decodes a complete request that a node has accepted before.
+    pub fn request_of<'a>(&'a mut self, frame: &'a [u8]) -> Option<Request<'a>> {
+        match self.decode(frame, &Limits { request_bytes_max: usize::MAX, ..Limits::default() }) {
+            Decoded::Request { request, .. } => Some(request),
+            _ => None,
+        }
+    }
+
     pub fn decode<'a>(&'a mut self, inbox: &'a [u8], limits: &Limits) -> Decoded<'a> {
         if !self.is_text && !inbox.is_empty() {
             self.is_text = true;

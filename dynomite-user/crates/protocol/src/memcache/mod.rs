@@ -9,6 +9,7 @@ pub mod decode;
 pub mod merge;
 pub mod pairing;
 pub mod quiet;
+pub mod replay;
 pub mod reply;
 pub mod rewrite;
 mod tokens;

@@ -16,6 +16,7 @@ use super::repair::lean;
 use super::{encode, options, results, transaction};
 use crate::commands::{Flags, Keys, Leader, ONE, PopFrom, Replay};
 use crate::keys::stream_options;
+use crate::memcache;
 use crate::request::Request;
 
 /// Limit for the arguments that Lua passes to a command from a table (it has room for 8000).
@@ -39,6 +40,7 @@ pub fn is_needed(request: &Request<'_>) -> bool {
         None => false,
         Some(Replay::AddEntry) => makes_id(request),
         Some(Replay::Set | Replay::Copy) => conditional::has_condition(request),
+        Some(Replay::Item) => memcache::replay::is_needed(request),
         Some(_) => true,
     }
 }
@@ -48,11 +50,30 @@ pub fn is_script(request: &Request<'_>) -> bool {
     matches!(request.command.leader, Leader::Executes(Replay::Script))
 }
 
+/// Returns true if a leader helps with so many datacenters. An increment of memcached that overtakes its item on the way to another
+/// datacenter could not be repaired there, and the `add` of one datacenter would reset the counter of another.
+pub fn is_needed_among(request: &Request<'_>, datacenters: usize) -> bool {
+    is_needed(request) && (datacenters == 1 || request.command.replay() != Some(Replay::Item))
+}
+
+/// Returns true if the request may go to a leader that has not answered an equal command for its key yet. Writes of memcached may
+/// not, because different replicas can decide them.
+pub fn may_follow_at_once(request: &Request<'_>) -> bool {
+    is_needed(request) && request.command.replay() != Some(Replay::Item)
+}
+
+/// Returns true if a replica that may have executed the request must not get its replay as well. Removing something twice is
+/// harmless, unlike an increment and most that a transaction or a script may do.
+pub fn is_once(request: &Request<'_>) -> bool {
+    matches!(request.command.replay(), Some(Replay::Script | Replay::Transaction | Replay::Item))
+}
+
 /// Returns true if all replicas execute the request with the same effect, but only one of their replies is right for the client.
 pub fn is_answered_by_leader(request: &Request<'_>) -> bool {
     match request.command.leader {
         Leader::Needless => false,
         Leader::Answers => true,
+        Leader::Executes(Replay::Item) => memcache::replay::is_answered_by_leader(request),
         // SET with GET.
         Leader::Executes(replay) => matches!(replay, Replay::Script | Replay::Set),
     }
@@ -98,6 +119,9 @@ pub fn replay(request: &Request<'_>, reply_frame: &[u8], out: &mut Vec<u8>) -> O
         return transaction::replay(&results::frames_of(request)?, reply_frame, out);
     }
     let form = request.command.replay()?;
+    if form == Replay::Item {
+        return memcache::replay::replay(request, reply_frame, out);
+    }
     if form == Replay::Script {
         // A script that fails may have written before. One that is not known has not run, and one that has written cannot be killed.
         let has_run = !reply_frame.starts_with(b"-NOSCRIPT") && !reply_frame.starts_with(b"-ERR Script killed by user");
@@ -106,7 +130,7 @@ pub fn replay(request: &Request<'_>, reply_frame: &[u8], out: &mut Vec<u8>) -> O
     }
     let (reply, key) = (ReplyElement::of(reply_frame)?, request.key?);
     match form {
-        Replay::Script | Replay::Result => None,
+        Replay::Script | Replay::Result | Replay::Item => None,
         Replay::Set | Replay::Copy | Replay::Unconditional(..) => conditional::replay(request, reply_frame, out),
         Replay::RemoveValue => {
             let ReplyElement::Text(value) = reply else { return None };

@@ -24,6 +24,8 @@ const BATCH: usize = 2000;
 const CHUNK: usize = 32;
 /// A write may be on its way to one of the two.
 pub const SETTLED: Duration = Duration::from_millis(50);
+/// A hint stays for so long, because a write that raced with the missed one may arrive after the copy.
+const HINT_MILLIS_MIN: u64 = 1000;
 /// Items that are written all the time are never equal when they are looked at.
 const LOOKS: usize = 5;
 
@@ -130,7 +132,7 @@ impl Replicas<'_> {
                 }
             }
         }
-        self.environment.shared().hints.remove_older(target.place, equal, now);
+        self.environment.shared().hints.remove_older(target.place, equal, now.saturating_sub(HINT_MILLIS_MIN));
         let done = self.ask(target.peer, (&writes, if target.is_c { Expect::Line } else { Expect::Meta }), is_changed);
         // Not before the writes, because it changes the CAS values that they compare.
         self.return_tokens(target.peer, keys(), &held)?;
@@ -152,8 +154,9 @@ struct StaleItem {
     copied: Option<ItemVersion>,
 }
 
-/// Returns the nearest replica that can be read among those that have the most of the key's writes. That may be `target`.
-pub fn source(environment: &dyn Environment, key: &[u8], target: PeerId) -> Option<PeerId> {
+/// Returns a replica that can be read among those that have the most of the key's writes. That may be `target`.
+/// `by_leader` prefers the key's leader to the nearest replica, which may have missed a write that only another node knows of.
+pub fn source(environment: &dyn Environment, key: &[u8], target: PeerId, by_leader: bool) -> Option<PeerId> {
     let (topology, shared) = (environment.topology(), environment.shared());
     let (token, behind) = (environment.token(key), shared.hints.behind(key));
     let missed_at = |peer: PeerId| {
@@ -165,7 +168,11 @@ pub fn source(environment: &dyn Environment, key: &[u8], target: PeerId) -> Opti
         _ if peer == PeerId::SELF => shared.node.state().is_complete(),
         view => view.is_some_and(|view| view.is_up && view.is_normal && !view.is_c),
     };
-    let all: Vec<PeerId> = snitch::near(&topology, token).chain(snitch::far(&topology, token).flatten()).collect();
+    let mut all: Vec<PeerId> = snitch::near(&topology, token).collect();
+    if by_leader {
+        snitch::sort_leaders(&topology, token, &mut all, |peer| *peer);
+    }
+    all.extend(snitch::far(&topology, token).flatten());
     let least = all.iter().map(|peer| missed_at(*peer)).min()?;
     let others = all.into_iter().filter(|peer| *peer != target && is_read(*peer));
     others.chain([target]).find(|peer| missed_at(*peer) == least)
@@ -196,7 +203,7 @@ pub fn heal(environment: &dyn Environment, place: &Place, is_read: bool) -> Resu
     for batch in all.chunks(BATCH).take_while(|_| !environment.shared().node.is_leaving()) {
         let mut by_source = BTreeMap::<PeerId, Vec<StaleItem>>::new();
         for key in batch {
-            match source(environment, key, target) {
+            match source(environment, key, target, true) {
                 Some(source) if source == target => hints.remove(place, [&**key]),
                 Some(source) => by_source.entry(source).or_default().push(StaleItem { key: key.clone(), copied: None }),
                 None => {}
@@ -220,8 +227,7 @@ pub fn heal(environment: &dyn Environment, place: &Place, is_read: bool) -> Resu
 }
 
 fn connect(environment: &dyn Environment, peer: PeerId) -> Result<Conversation, String> {
-    let topology = environment.topology();
-    let connected = match (peer, topology.node(peer)) {
+    let connected = match (peer, environment.topology().node(peer)) {
         (PeerId::SELF, _) => environment.datastore(),
         (_, Some(node)) => environment.node(peer, node),
         (_, None) => Err(io::ErrorKind::NotFound.into()),

@@ -64,7 +64,7 @@ impl Warmer {
     ) -> Result<(), String> {
         let (mut replicas, mut found) = (Replicas::new(environment), Vec::new());
         for key in keys {
-            if let Some(source) = source(environment, key, target).filter(|source| *source != target) {
+            if let Some(source) = source(environment, key, target, false).filter(|source| *source != target) {
                 found.extend(replicas.get(source, key)?.map(|item| CopiedItem {
                     key,
                     source,

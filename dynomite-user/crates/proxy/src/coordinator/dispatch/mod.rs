@@ -11,10 +11,11 @@ pub(crate) mod series;
 pub(crate) mod single;
 
 use dynomite_base::Moment;
+use dynomite_protocol::memcache::replay::are_alike;
 use dynomite_protocol::resp::repair::Rewrite;
 use dynomite_protocol::resp::results;
 use dynomite_protocol::resp::transaction;
-use dynomite_protocol::{Expect, Flags, Kind, Replay, Request, ScriptUse, Ttl};
+use dynomite_protocol::{Expect, Flags, Kind, Protocol, Replay, Request, ScriptUse, Ttl};
 use dynomite_ring::{ConsistencyLevel, PeerId, Token};
 
 use crate::coordinator::Coordinator;
@@ -195,6 +196,7 @@ impl Coordinator {
         let note = repair.take_if(|repair| repair.rewrite.follows()).map(|repair| (repair, plan.clone()));
         let comparison = match &repair {
             _ if request.command.is_transaction() => Comparison::Alike(transaction::have_executed),
+            _ if context.executed.is_some() && request.protocol == Protocol::Memcache => Comparison::Alike(are_alike),
             _ if context.executed.is_some() => Comparison::Counts,
             Some(repair) if repair.rewrite.is_read() => Comparison::ByTime(repair::newest),
             Some(repair) if repair.rewrite.counts() => Comparison::Counts,

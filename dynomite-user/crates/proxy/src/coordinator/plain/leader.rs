@@ -12,14 +12,15 @@
 //! - Every node chooses the same leader for a key, as long as all nodes see the same replicas up. So two clients never
 //!   get the same member from SPOP, and the ids of a stream increase in the order in which entries were added.
 //! - Until the leader has replied, the client's next commands on that key must wait: the other replicas would execute
-//!   them first. More requests with the same command may follow at once.
+//!   them first. More requests with the same command of Redis may follow at once.
 
 use dynomite_base::{MissedWrite, Moment};
+use dynomite_protocol::memcache::{Decoder, replay::is_left_to_next};
 use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::repair::Rewrite;
 use dynomite_protocol::resp::{replay, results, transaction};
 use dynomite_protocol::{Fault, Kind, Reply, Request, Routing, Stateful, Verb};
-use dynomite_ring::{ConsistencyLevel, PeerId, Token};
+use dynomite_ring::{ConsistencyLevel, PeerId, Token, snitch};
 use smallvec::SmallVec;
 
 use crate::coordinator::clients::client_mut;
@@ -31,7 +32,7 @@ use crate::coordinator::plan::suspects::Standing;
 use crate::coordinator::run::fan_out::PriorExecution;
 use crate::coordinator::run::gather::Leaders;
 use crate::coordinator::run::in_flight::{InFlight, Ticket};
-use crate::coordinator::run::{RequestState, request_of};
+use crate::coordinator::run::{RequestState, decoded};
 use crate::coordinator::split::fragments::{Join, join_mut};
 use crate::coordinator::{Coordinator, CoordinatorSettings};
 
@@ -145,7 +146,8 @@ impl Coordinator {
     ) -> bool {
         // The replicas execute a script anyway, so at a quorum the first one need not be waited for: its reply is taken (`gather::by_leader`).
         let waits_for_script = || level == ConsistencyLevel::DcOne && !self.has_c_target(client, plan, effects);
-        plan.targets.len() > 1 && replay::is_needed(request) && (!replay::is_script(request) || waits_for_script())
+        let is_needed = plan.targets.len() > 1 && replay::is_needed_among(request, self.topology.datacenters().len());
+        is_needed && (!replay::is_script(request) || waits_for_script())
     }
 
     /// Sends a request to the leader of the key with this token.
@@ -184,23 +186,11 @@ impl Coordinator {
     /// answer. Keys with the same owners have the same leader, so it can execute transactions with several of them.
     pub(crate) fn candidates(
         &self,
-        replicas: SmallVec<[Target; 4]>,
+        mut candidates: SmallVec<[Target; 4]>,
         token: Token,
         effects: &impl Effects,
     ) -> SmallVec<[Target; 4]> {
-        let mut candidates = replicas;
-        let rack_of = |target: &Target| match target.peer {
-            PeerId::SELF => Some(&self.topology.own().rack),
-            peer => self.topology.node(peer).map(|node| &node.rack),
-        };
-        candidates.sort_by(|one, other| rack_of(one).cmp(&rack_of(other)));
-        if !candidates.is_empty() {
-            // The racks are sorted by name, and all nodes know the first token of a node.
-            let owner = self.topology.own_datacenter().racks.first().and_then(|rack| rack.continuum.owner(token));
-            let owner = owner.and_then(|owner| self.topology.node(owner)).and_then(|node| node.tokens.first());
-            let first = owner.map_or(0, |token| token.0) as usize % candidates.len();
-            candidates.rotate_left(first);
-        }
+        snitch::sort_leaders(&self.topology, token, &mut candidates, |target| target.peer);
         // A replica that is only slow goes on leading: nodes that disagree about that would give an element to two clients. One that is not
         // read may lack what was written before (`healing::absence`).
         candidates.sort_by_key(|target| !self.answers(target.peer, Kind::Read, Standing::Stalled, effects));
@@ -220,11 +210,11 @@ impl Coordinator {
             self.wait_at(target.peer, parent, client, &frame, now, effects);
             return self.buffers.keep(frame);
         }
-        let (client, mut frame) = (led.client, self.buffers.empty());
-        let Some(request) = request_of(&led.frame) else { return };
+        let (client, mut frame, mut decoder) = (led.client, self.buffers.empty(), Decoder::default());
+        let Some(request) = decoded(&led.frame, &mut decoder) else { return };
         replay::first(&request, position, count, &mut frame);
         let context = self.fragment_context(Some(parent), FIRST as usize, client, ConsistencyLevel::DcOne);
-        if let Some(request) = request_of(&frame) {
+        if let Some(request) = decoded(&frame, &mut decoder) {
             self.dispatch(&request, Plan::of(target), None, context, now, effects);
         }
         self.buffers.keep(frame);
@@ -257,18 +247,17 @@ impl Coordinator {
         // better than to reject requests until it is back.
         // A transaction that is aborted has not been executed: the datastore may be out of memory.
         let fault = Fault::of_reply(&reply);
+        let is_silent = fault.is_some_and(|fault| !fault.is_unsent());
         let is_refused = fault.is_some() || reply.frame.starts_with(b"-EXECABORT");
         // While a client waits nothing is written, and an element that was popped for a disconnected client is put back.
         // A hint would let the leader copy the key from a replica that is behind it, with elements that others have got.
-        if !led.is_blocking && fault.is_some_and(|fault| !fault.is_unsent()) {
+        if !led.is_blocking && is_silent {
             let silent = &led.candidates[led.tried - 1];
             missed::count(silent, MissedWrite::timeout, &led.frame, &self.stats, effects);
         }
         if is_refused && led.tried < led.candidates.len() {
-            // Removing something twice is harmless, unlike most that a transaction or script may do.
-            let is_once = request_of(&led.frame)
-                .is_some_and(|request| replay::is_script(&request) || request.command.is_transaction());
-            if is_once && fault.is_some_and(|fault| !fault.is_unsent()) {
+            let is_once = decoded(&led.frame, &mut Decoder::default()).is_some_and(|request| replay::is_once(&request));
+            if is_once && is_silent {
                 led.in_doubt.push(led.candidates[led.tried - 1].peer);
             }
             return self.ask_leader(parent, now, effects);
@@ -291,10 +280,15 @@ impl Coordinator {
             if !goes_on {
                 return;
             }
+        } else if is_left_to_next(&led.frame, reply.frame, led.level != ConsistencyLevel::DcOne)
+            && let Some(&next) = led.candidates[..=led.candidates.len() / 2].get(led.tried)
+            && self.answers(next.peer, Kind::Read, Standing::Stalled, effects)
+        {
+            return self.ask_leader(parent, now, effects);
         }
         let Some(led) = led_mut(&mut self.flight.tickets, parent) else { return };
-        let (client, level, mut frame) = (led.client, led.level, self.buffers.empty());
-        let Some(request) = request_of(&led.frame) else { return };
+        let (client, level, mut frame, mut decoder) = (led.client, led.level, self.buffers.empty(), Decoder::default());
+        let Some(request) = decoded(&led.frame, &mut decoder) else { return };
         let has_effect = !reply.is_error || replay::is_script(&request);
         let vote = if has_effect { replay::replay(&request, reply.frame, &mut frame) } else { None };
         let answer = results::answer(&request, reply.frame);
@@ -326,8 +320,8 @@ impl Coordinator {
     fn replay(&mut self, parent: Ticket, frame: &[u8], vote: &[u8], now: Moment, effects: &mut impl Effects) {
         let Some(led) = led_mut(&mut self.flight.tickets, parent) else { return };
         let (client, level, leader) = (led.client, led.level, led.candidates[led.tried - 1].peer);
-        let in_doubt = led.in_doubt.clone();
-        let Some(request) = request_of(frame) else { return };
+        let (in_doubt, mut decoder) = (led.in_doubt.clone(), Decoder::default());
+        let Some(request) = decoded(frame, &mut decoder) else { return };
         // Where one reply is sufficient, the client already has it.
         let parent = Some(parent).filter(|_| level != ConsistencyLevel::DcOne);
         let context = self.fragment_context(parent, FIRST as usize + 1, client, level);
@@ -364,7 +358,7 @@ impl Coordinator {
             Routing::Stateful(Stateful::Exec) => find(transaction::NAME.as_bytes()).map(|command| command.verb),
             _ if is_open => return false,
             // SET, which the leader does not execute first, must not overtake SET with NX either.
-            _ => Some(request.command.verb).filter(|_| replay::is_needed(request)),
+            _ => Some(request.command.verb).filter(|_| replay::may_follow_at_once(request)),
         };
         let tokens: SmallVec<[u32; 4]> = request.keys().map(|key| self.settings.token(key).0).collect();
         // A script without keys may use any.

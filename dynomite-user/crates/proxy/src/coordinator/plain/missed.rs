@@ -3,7 +3,7 @@
 //! Owns: which replicas are counted. A node that hands a write on in its datacenter counts the replicas there itself.
 
 use dynomite_base::{MissedWrite, Stat, Stats};
-use dynomite_protocol::{Fault, Refusal, Reply};
+use dynomite_protocol::{Fault, Refusal};
 use smallvec::SmallVec;
 
 use crate::coordinator::effects::{Ask, Effects};
@@ -24,11 +24,11 @@ impl Applied {
         &mut self,
         (plan, frame): (&Plan, &[u8]),
         number: u8,
-        reply: Reply<'_>,
+        has_failed: bool,
         stats: &Stats,
         effects: &mut impl Effects,
     ) {
-        if reply.is_error {
+        if has_failed {
             self.errors.push(number);
         } else {
             self.by_any = true;

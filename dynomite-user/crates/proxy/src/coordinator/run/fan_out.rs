@@ -5,6 +5,7 @@ use std::cell::OnceCell;
 use std::ops::{Deref, DerefMut};
 
 use dynomite_base::{MissedWrite, Moment, Stat, Stats};
+use dynomite_protocol::memcache::replay::is_refusal;
 use dynomite_protocol::{Expect, Fault, Kind, Reply, c_peer};
 use dynomite_ring::{ConsistencyLevel, PeerId};
 use dynomite_state::PauseScope;
@@ -42,6 +43,8 @@ pub(crate) struct FanOut {
     pub repair: Option<Box<Repair>>,
     /// The results at targets that got it before the others.
     executed: Option<PriorExecution>,
+    /// A leader has accepted the write.
+    is_replayed: bool,
     applied: Applied,
     /// So many replicas could not be asked that a write will be refused.
     lacks_quorum: bool,
@@ -114,6 +117,7 @@ impl FanOut {
             is_quick: false,
             repair: None,
             finds: executed.as_ref().map_or_else(RemovalCheck::default, |prior| RemovalCheck::of(&prior.vote)),
+            is_replayed: executed.is_some(),
             executed,
             applied: Applied::default(),
             lacks_quorum: false,
@@ -272,7 +276,8 @@ impl FanOut {
             None => {
                 self.finds.on_reply(plan.targets.get(usize::from(number)), reply);
                 let mut applied = std::mem::take(&mut self.applied);
-                applied.on_reply(self.written(), number, reply, stats, effects);
+                let has_failed = reply.is_error || self.is_replayed && is_refusal(reply.frame);
+                applied.on_reply(self.written(), number, has_failed, stats, effects);
                 self.applied = applied;
             }
             Some(Fault::Busy) if is_forward => {

@@ -14,7 +14,7 @@ use std::borrow::Cow;
 
 use dynomite_base::Moment;
 use dynomite_protocol::Database;
-use dynomite_protocol::memcache::QuietMode;
+use dynomite_protocol::memcache::{Decoder, QuietMode};
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::encode::Version;
@@ -274,6 +274,11 @@ pub(crate) fn fault_of(error: SendError, peer: PeerId) -> Fault {
         SendError::Down if peer == PeerId::SELF => Fault::DatastoreUnavailable,
         SendError::Down => Fault::PeerNotConnected,
     }
+}
+
+/// Decodes a frame of either protocol. The decoder keeps a key of memcached that is in base64.
+pub(crate) fn decoded<'a>(frame: &'a [u8], decoder: &'a mut Decoder) -> Option<Request<'a>> {
+    if frame.starts_with(b"*") { request_of(frame) } else { decoder.request_of(frame) }
 }
 
 /// Decodes a frame that this node has encoded.
