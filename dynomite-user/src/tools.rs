@@ -57,7 +57,7 @@ fn node_config(file: &Path) -> anyhow::Result<Config> {
         bail!("{}: {key} {why}", file.display());
     }
     if config.protocol != Protocol::Resp {
-        bail!("this command needs Redis or Valkey, because memcached cannot list its items");
+        bail!("this command needs Redis or Valkey, and this cluster has memcached");
     }
     Ok(config)
 }

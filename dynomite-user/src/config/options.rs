@@ -163,7 +163,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                  dyn_listen, is down, and then takes its tokens. The option needs enable_gossip and state_directory.",
                 |config, value| config.replaces = Some(advertised(value.text())?);
             "warm_seconds" Count(1, 86_400), Is("300"),
-                "How long a joining memcached gets copies of the items that clients read, before it serves reads.",
+                "How long a joining memcached without the log gets copies of the items that clients read, before it serves reads.",
                 |config, value| config.warm_time = Duration::from_secs(value.number());
             "replication" Choice(Replication::NAMES), Is("auto"),
                 "log: replicas apply one log, so they converge and lose no acknowledged write. plain: a node sends each write to all replicas. auto: the log while the cluster has several racks and all nodes support it.",

@@ -3,6 +3,8 @@
 
 use dynomite_tests::{Client, Datastore, Node, Random, random};
 
+use crate::memcached::log::three_racks;
+
 /// The arguments of each command. `K` a key, `N` a number, `F` flags, `T` an expiry time, `U` a cas unique, `+` repeats
 /// the word before it a few times; `D` data on a line of its own, with `L` its length; `?` makes the word before it
 /// optional; `M` a meta flag.
@@ -61,13 +63,36 @@ fn meta_flags(command: &str) -> &'static [&'static str] {
 fn memcached_answers_are_those_of_memcached() {
     let (Some(behind), Some(alone)) = (Datastore::memcached(), Datastore::memcached()) else { return };
     let node = Node::before(&behind);
+    compare(node.client(), alone.client(), FORMS, |replies| replies);
+}
+
+#[test]
+fn the_answers_of_the_log_differ_only_in_their_tokens() {
+    let (Some(cluster), Some(alone)) = (three_racks(2, "dc_quorum"), Datastore::newer_memcached(&[])) else { return };
+    // No request names a token that the log makes, or that this memcached makes from now on.
+    (0..100).for_each(|_| _ = alone.client().memcache("ms other 0\r\n"));
+    // This version of memcached may spare an item that its other threads hold during a flush.
+    let forms: Vec<&str> = FORMS.iter().copied().filter(|form| !form.starts_with("flush_all")).collect();
+    compare(cluster.client(2), alone.client(), &forms, without_tokens);
+}
+
+fn without_tokens(replies: Vec<u8>) -> Vec<u8> {
+    let mask = |line: &[u8]| {
+        let words: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
+        let is_token =
+            |at: usize| if words[0] == b"VALUE" { at == 4 } else { words[0].len() == 2 && words[at].starts_with(b"c") };
+        (0..words.len()).map(|at| if is_token(at) { b"token" } else { words[at] }).collect::<Vec<_>>().join(&b' ')
+    };
+    replies.split(|byte| *byte == b'\n').map(mask).collect::<Vec<_>>().join(&b'\n')
+}
+
+fn compare(mut through: Client, mut direct: Client, forms: &[&str], mask: fn(Vec<u8>) -> Vec<u8>) {
     let mut random = Random::from_seed(random::seed());
-    let (mut through, mut direct) = (node.client(), alone.client());
     for _ in 0..600 {
         let mut requests = Vec::new();
         for _ in 0..1 + random.below(24) {
             // Flushes are rare: they leave no data to work on.
-            let form = FORMS[random.below(FORMS.len())];
+            let form = forms[random.below(forms.len())];
             if !form.starts_with("flush_all") || random.one_in(8) {
                 requests.push(make(form, &mut random));
             }
@@ -77,7 +102,7 @@ fn memcached_answers_are_those_of_memcached() {
         cuts.sort_unstable();
         direct.send(&bytes);
         through.send_cut(&bytes, &cuts);
-        let (expected, got) = (answers(&mut direct, &requests), answers(&mut through, &requests));
+        let (expected, got) = (mask(answers(&mut direct, &requests)), mask(answers(&mut through, &requests)));
         let sent: Vec<String> =
             requests.iter().map(|request| request[..request.len().min(80)].escape_ascii().to_string()).collect();
         assert!(

@@ -58,7 +58,7 @@ pub fn new_hosts(plan: &Plan, new: &[&PlannedNode], before: Option<&Plan>, direc
         say!("Copy each new node's files to /etc/dynomite of its host, readable by the user dynomite.");
     }
     if plan.has_memcached() && before.is_some() {
-        return say!("On one new host at a time, start memcached and the node, and finish `dynomite admin join`.");
+        say!("If `admin status` shows no log, start one new host at a time, and finish its `dynomite admin join`.");
     }
     let password = match plan.password {
         true => format!(" with the password in {}", directory.join("password").display()),

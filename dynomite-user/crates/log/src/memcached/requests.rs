@@ -91,13 +91,18 @@ pub fn needs_value(request: &Request<'_>) -> bool {
     }
 }
 
+/// Returns true for a request that reads or compares the token that its item has.
+pub fn uses_token(request: &Request<'_>) -> bool {
+    match request.command.verb.0 {
+        verbs::GETS | verbs::GATS | verbs::CAS | verbs::MS_CAS | verbs::MD_CAS | verbs::MA_CAS => true,
+        verbs::MG_OWN | verbs::MG_WRITE => flag_of(request, b'c').is_some(),
+        _ => false,
+    }
+}
+
 /// Returns true if the leader executes a request at `dc_one`, too. A token is read where it will be compared.
 pub fn needs_leader(request: &Request<'_>) -> bool {
-    match request.command.verb.0 {
-        verbs::GETS | verbs::GATS => true,
-        verbs::MG_OWN | verbs::MG_WRITE if flag_of(request, b'c').is_some() => true,
-        _ => needs_value(request),
-    }
+    uses_token(request) || needs_value(request)
 }
 
 /// Returns true for `flush_all` without a delay.
@@ -159,6 +164,10 @@ impl Sent {
         };
         without_key.iter().for_each(|changed| out[start..].copy_from_slice(changed));
         Ok(Sent { expect, key, verb, change, without_key })
+    }
+
+    pub fn is_arithmetic(&self) -> bool {
+        matches!(self.verb, verbs::INCR | verbs::DECR | verbs::MA | verbs::MA_CAS)
     }
 
     /// Returns the client's reply for that of memcached.

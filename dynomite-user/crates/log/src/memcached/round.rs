@@ -1,4 +1,4 @@
-//! Executes the waiting batches of all shards together. A round takes one exchange with memcached, and sometimes two more:
+//! Executes the waiting batches of all shards together. A round takes one exchange with memcached, and sometimes more:
 //!
 //! 1. The log's own commands, then the item with the markers, then the calls.
 //! 2. The items that updates have left are read back, once for each key. If the markers were missing, the count of flushes tells
@@ -9,7 +9,7 @@
 
 mod replies;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use dynomite_protocol::memcache::ReplyScanner;
@@ -18,7 +18,7 @@ use dynomite_protocol::resp::encode;
 use super::item::{self, Item, Tokens, expiry_of, is_client_key, is_text_key, write_meta};
 use super::operation::{Operation, Operations};
 use super::positions::{POSITIONS, Positions};
-use super::requests::{Sent, Setting};
+use super::requests::{Sent, Setting, uses_token};
 use super::server::{SERVER_QUESTIONS, Server};
 use crate::batch::each_request;
 
@@ -90,6 +90,8 @@ pub struct Round {
     awaited: VecDeque<Awaited>,
     scanner: ReplyScanner,
     next: Exchange,
+    /// The requests that have no commands yet, with the slots of their calls.
+    calls: VecDeque<(usize, Bytes)>,
     /// For each key to read back, the last call that has changed it, and the token that it must have.
     changed: BTreeMap<Bytes, (usize, Option<u64>)>,
     /// The round has sent a flush itself.
@@ -137,38 +139,54 @@ impl Round {
         (tokens, now): (&mut Tokens, u64),
         out: &mut Vec<u8>,
     ) -> Round {
-        let (mut round, mut calls) = (Round::default(), Vec::new());
+        let mut round = Round::default();
         round.next.commands.reserve(512 + batches.iter().map(|batch| batch.len() * 5 / 4).sum::<usize>());
         connection.positions.begin_round();
         for batch in batches {
             for operation in Operations::of(batch) {
                 if let Operation::Call(frames) = operation {
-                    calls.push((round.slots.len(), batch.slice_ref(frames)));
+                    round.calls.push_back((round.slots.len(), batch.slice_ref(frames)));
                 }
                 let slot = round.plan(operation, batch, &mut connection.positions, now);
                 round.slots.push(slot);
             }
             round.slots.push(Slot::EndOfBatch);
         }
-        round.has_work = !calls.is_empty() || !round.next.awaited.is_empty();
+        round.has_work = !round.calls.is_empty() || !round.next.awaited.is_empty();
         if connection.positions.is_changed() {
             connection.positions.write(tokens.next(now), round.next.add(Awaited::Positions));
         } else if connection.positions.token.is_some() {
             // Unlike `mg`, this command counts as no hit.
             write_meta("me", POSITIONS.as_bytes(), "", round.next.add(Awaited::Positions));
         }
-        for (slot, frames) in calls {
+        round.plan_calls(connection, (tokens, now));
+        round.send(out);
+        round
+    }
+
+    /// Adds the commands of the calls. `ma` may store a wrong token, so a request that uses that token waits for its correction.
+    fn plan_calls(&mut self, connection: &Connection, (tokens, now): (&mut Tokens, u64)) {
+        let (mut counted, mut rest) = (BTreeSet::<Bytes>::new(), None);
+        while let Some((slot, frames)) = self.calls.pop_front() {
             each_request(&frames, |request| {
+                if rest.is_some() || uses_token(request) && request.keys().any(|key| counted.contains(key)) {
+                    rest.get_or_insert_with(|| frames.slice(request.frame.as_ptr().addr() - frames.as_ptr().addr()..));
+                    return;
+                }
                 let setting =
                     Setting { token: tokens.next(now), now, item_bytes_max: connection.server.item_bytes_max };
-                round.next.awaited.push_back(match Sent::plan(request, &frames, setting, &mut round.next.commands) {
-                    Ok(sent) => Awaited::Request(slot, sent),
+                self.next.awaited.push_back(match Sent::plan(request, &frames, setting, &mut self.next.commands) {
+                    Ok(sent) => {
+                        counted.extend(sent.is_arithmetic().then(|| sent.key.clone()));
+                        Awaited::Request(slot, sent)
+                    }
                     Err(reply) => Awaited::Refusal(slot, reply),
                 });
             });
+            if let Some(rest) = rest {
+                return self.calls.push_front((slot, rest));
+            }
         }
-        round.send(out);
-        round
     }
 
     /// Adds the commands of an operation, except those of a call.

@@ -24,7 +24,7 @@ use crate::call::{Call, Replies};
 use crate::context::Context;
 use crate::dirty::{ANSWER_TIMEOUT, DirtyKey};
 use crate::effect::misses::Evicting;
-use crate::effect::{integer, name_in};
+use crate::effect::integer;
 use crate::position::NodeId;
 use crate::request::needs_value;
 use crate::rules::Rule;
@@ -134,7 +134,8 @@ impl Replica {
             if is_due {
                 each_request(&job.call.frames, |request| {
                     for key in request.keys().filter(|_| needs_value(request)) {
-                        keys.insert(name_in(&job.call.frames, job.call.database(), key));
+                        // A key that memcached gets in base64 is no part of the frames.
+                        keys.insert(Bytes::copy_from_slice(&job.call.database().name(key)));
                         job.search = Search::InBatch;
                     }
                 });

@@ -8,7 +8,7 @@ use super::decode::{GossipScan, MessageScan, gossip, hello, next_head, scan};
 use super::encode::write;
 use super::header::{LINK_ID_DIGITS, Message};
 use super::matching::RequestId;
-use crate::codec::Decoder;
+use crate::codec::{Decoder, PING};
 use crate::reply::write_error;
 use crate::request::{Decoded, Limits, Request};
 use crate::{Handler, Protocol};
@@ -154,7 +154,7 @@ impl PeerServerCodec {
         };
         match decoder.decode(rest, limits) {
             Decoded::Request { consumed, request }
-                if is_call && !matches!(request.command.handler, Handler::Peer(_)) =>
+                if is_call && !matches!(request.command.handler, Handler::Peer(_)) && request.frame != PING =>
             {
                 refused(consumed, b"ERROR\r\n".to_vec())
             }

@@ -52,7 +52,7 @@ impl Round {
             let reply = &inbox[used..used + len];
             used += len;
             match self.awaited.pop_front()? {
-                Awaited::End if reply == b"MN\r\n" => self.plan_next_exchange(out),
+                Awaited::End if reply == b"MN\r\n" => self.plan_next_exchange(connection, (tokens, now), out),
                 Awaited::End => return None,
                 _ if reply == b"MN\r\n" => return None,
                 Awaited::Deletion | Awaited::Touch | Awaited::Count(_) if is_error => return None,
@@ -83,7 +83,10 @@ impl Round {
         Some(used)
     }
 
-    fn plan_next_exchange(&mut self, out: &mut Vec<u8>) {
+    fn plan_next_exchange(&mut self, connection: &Connection, clock: (&mut Tokens, u64), out: &mut Vec<u8>) {
+        if self.changed.is_empty() && !self.counts_flushes {
+            self.plan_calls(connection, clock);
+        }
         for (key, (slot, token)) in std::mem::take(&mut self.changed) {
             item::write_fetch(&key, self.next.add(Awaited::ReadBack { slot, key: key.clone(), token }));
         }

@@ -151,8 +151,8 @@ mod tests {
         for line in CAS {
             let name = line.split(' ').next().unwrap_or_default();
             let why = format!("=SERVER_ERROR Dynomite: '{name}' compares a cas unique, and each of the key's");
-            check("a/r1:0 a/r2:0 a/r3:0", line, &format!("{why} 3 replicas has its own"));
-            check("a/r1:0 b/x:0", line, &format!("{why} 2 replicas has its own"));
+            check("a/r1:0 a/r2:0 a/r3:0", line, &format!("{why} 3 replicas has its own without the log"));
+            check("a/r1:0 b/x:0", line, &format!("{why} 2 replicas has its own without the log"));
         }
         check("a/r1:0 a/r2:0", "cas foo 0 0 1 7 noreply|x|", "=");
         // Reads of the same item and everything else still work.

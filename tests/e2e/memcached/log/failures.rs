@@ -1,0 +1,111 @@
+//! The table of failures in docs/memcached.md.
+
+use dynomite_tests::{Cluster, until};
+
+use super::{ask_all, check, count_with, fill, items, three_racks, until_equal};
+
+const KEYS: usize = 5000;
+
+fn restart_datastore(cluster: &mut Cluster, at: usize, options: &[&str]) {
+    cluster.members[at].datastore.as_mut().unwrap().restart_with(options);
+}
+
+#[test]
+fn a_restarted_or_flushed_memcached_gets_its_items_from_another_rack() {
+    let Some(mut cluster) = three_racks(1, "dc_quorum") else { return };
+    let mut client = cluster.client(0);
+    fill(&mut client, KEYS, "v");
+    check(&mut client, "mg YSAKYg== b N0", "HD W|");
+    let before = items(&mut client, KEYS);
+    for turn in 0..4 {
+        let at = if turn < 2 { cluster.until_led() } else { (cluster.until_led() + 1) % 3 };
+        match turn % 2 {
+            0 => restart_datastore(&mut cluster, at, &[]),
+            _ => check(&mut cluster.datastores()[at], "flush_all", "OK|"),
+        }
+        check(&mut client, "add k7 0 0 1|x", "NOT_STORED|");
+        assert!(items(&mut client, KEYS) == before, "turn {turn}");
+        until_equal(&cluster, KEYS);
+        cluster.until_led();
+        check(&mut cluster.datastores()[at], "mg YSAKYg== b", "HD Z|");
+        assert!(cluster.datastores()[at].memcache("mg k1 t").starts_with("HD t4"));
+    }
+}
+
+#[test]
+fn an_eviction_frees_no_lock_and_causes_no_rebuild() {
+    let Some(cluster) = three_racks(1, "dc_quorum") else { return };
+    let (mut client, mut datastores) = (cluster.client(0), cluster.datastores());
+    fill(&mut client, 9, "5");
+    until_equal(&cluster, 9);
+    for (at, datastore) in datastores.iter_mut().enumerate() {
+        let [lock, counter, deleted] = [0, 1, 2].map(|key| format!("k{}", 3 * at + key));
+        [&lock, &counter, &deleted, "dyn_o_mite:log:positions"]
+            .iter()
+            .for_each(|key| check(datastore, &format!("md {key}"), "HD|"));
+        check(&mut client, &format!("add {lock} 0 0 1|x"), "NOT_STORED|");
+        check(&mut client, &format!("delete {deleted} noreply|incr {counter} 1"), "6|");
+        until("the markers are back", || datastore.memcache("mg dyn_o_mite:log:positions") == "HD\r\n");
+    }
+    datastores.iter_mut().for_each(|one| until("the keys are deleted", || one.memcache("get k2 k5 k8") == "END\r\n"));
+    assert!(cluster.members.iter().all(|member| !member.node.log().contains("must be rebuilt")));
+}
+
+#[test]
+fn a_node_that_was_away_serves_no_outdated_item() {
+    let Some(mut cluster) = three_racks(1, "dc_one") else { return };
+    let mut client = cluster.client(0);
+    for how in ["stopped", "killed", "without its position"] {
+        fill(&mut client, KEYS, "old");
+        until_equal(&cluster, KEYS);
+        if how == "stopped" {
+            _ = cluster.members[2].node.stop()
+        } else {
+            cluster.members[2].node.kill()
+        }
+        if how == "without its position" {
+            check(&mut cluster.datastores()[2], "md dyn_o_mite:log:positions", "HD|");
+        }
+        fill(&mut client, KEYS / 2, "new");
+        ask_all(&mut client, (KEYS / 2..KEYS).map(|key| format!("delete k{key}")));
+        until("the other replica has all", || count_with(&mut cluster.datastores()[1], KEYS, "old") == 0);
+        cluster.members[2].node.restart();
+        let read = ask_all(&mut cluster.client(2), (0..KEYS).map(|key| format!("get k{key}")));
+        assert_eq!(read.iter().find(|item| item.contains("old")), None, "{how}");
+        cluster.until_led();
+        until_equal(&cluster, KEYS);
+        assert_eq!(count_with(&mut client, KEYS, "new"), KEYS / 2, "{how}");
+    }
+}
+
+#[test]
+fn the_items_are_deleted_if_only_an_outdated_replica_has_any() {
+    let Some(mut cluster) = three_racks(1, "dc_quorum") else { return };
+    fill(&mut cluster.client(0), 100, "old");
+    until_equal(&cluster, 100);
+    cluster.members[2].node.kill();
+    fill(&mut cluster.client(0), 100, "new");
+    (0..2).for_each(|at| cluster.members[at].node.kill());
+    (0..2).for_each(|at| restart_datastore(&mut cluster, at, &[]));
+    cluster.members.iter_mut().rev().for_each(|member| member.node.launch());
+    cluster.until_connected();
+    cluster.until_led();
+    assert!(cluster.datastores().iter_mut().all(|datastore| count_with(datastore, 100, "old") == 0));
+    check(&mut cluster.client(2), "add k1 0 0 1|x", "STORED|");
+}
+
+#[test]
+fn a_replica_that_refuses_an_item_or_a_flush_keeps_no_older_value() {
+    let Some(mut cluster) = three_racks(1, "dc_one") else { return };
+    restart_datastore(&mut cluster, 2, &["-F", "-I", "512k"]);
+    let (mut client, mut strict) = (cluster.client(0), cluster.datastores().remove(2));
+    fill(&mut client, KEYS, "old");
+    until_equal(&cluster, KEYS);
+    cluster.until_led();
+    fill(&mut client, 10, &"x".repeat(900_000));
+    until("the older values are gone", || count_with(&mut strict, 10, "old") == 0);
+    check(&mut cluster.client(2), "flush_all", "CLIENT_ERROR flush_all not allowed|");
+    assert_eq!(count_with(&mut strict, KEYS, "old"), KEYS - 10);
+    check(&mut client, "flush_all", "OK|");
+    until("the items are deleted one by one", || count_with(&mut strict, KEYS, "old") == 0);
+}

@@ -1,0 +1,69 @@
+//! A cluster changes to the log, leaves it, or cannot have it.
+
+use dynomite_tests::site::run;
+use dynomite_tests::{Cluster, Shape, until};
+
+use super::{ask_all, at_level, check, count_with, fill, log_of, three_racks, while_counting};
+
+const KEYS: usize = 2000;
+
+fn restart_with_mode(cluster: &mut Cluster, at: usize, mode: &str) {
+    let node = &mut cluster.members[at].node;
+    node.settings.lines.retain(|line| !line.contains("replication:"));
+    node.settings = node.settings.clone().line(&format!("replication: {mode}"));
+    node.stop();
+    node.restart();
+}
+
+fn until_plain(cluster: &Cluster) {
+    let is_plain = |node| log_of(node)["state"].as_str().is_none_or(|state| state.starts_with("off"));
+    until("no node has the log", || cluster.members.iter().all(|member| is_plain(&member.node)));
+    cluster.until_connected();
+}
+
+#[test]
+fn a_cluster_leaves_the_log_and_returns_under_load_and_its_older_items_become_equal() {
+    let Some(mut cluster) = three_racks(1, "dc_quorum") else { return };
+    fill(&mut cluster.client(0), KEYS, "first");
+    restart_with_mode(&mut cluster, 2, "plain");
+    until_plain(&cluster);
+    let (mut client, mut datastores) = (cluster.client(1), cluster.datastores());
+    assert_eq!(count_with(&mut client, KEYS, "first"), KEYS);
+    assert!(client.memcache("cas k1 0 0 1 1\r\nx").contains("without the log"));
+    fill(&mut client, KEYS, "v");
+    for (at, datastore) in datastores.iter_mut().enumerate() {
+        until("the replica has all items", || count_with(datastore, KEYS, "v") == KEYS);
+        ask_all(
+            datastore,
+            [format!("ms k{at} 1\r\nx"), format!("md k1{at}"), format!("ms deleted{at} 0\r\n")].into_iter(),
+        );
+    }
+    restart_with_mode(&mut cluster, 2, "auto");
+    cluster.until_connected();
+    while_counting(cluster.client(1), || {
+        cluster.until_led();
+        until("all nodes have compared", || cluster.members.iter().all(|one| one.node.log().contains("has compared")));
+    });
+    for datastore in &mut datastores {
+        until("the majority has won", || {
+            count_with(datastore, KEYS, "v") == KEYS
+                && datastore.memcache("get deleted0 deleted1 deleted2") == "END\r\n"
+        });
+    }
+    let token = cluster.client(2).memcache("mg k500 c");
+    check(&mut client, &format!("ms k500 1 C{}|x", token[4..].trim_end()), "HD|");
+}
+
+#[test]
+fn an_unsuited_memcached_keeps_the_cluster_plain_and_is_warmed_after_its_replacement() {
+    let Some(mut cluster) = Cluster::start(at_level(Shape::newer_memcached(1, 3, 1), "dc_quorum")) else { return };
+    cluster.members[0].datastore.as_mut().unwrap().restart_with(&["-o", "no_lru_crawler"]);
+    (0..3).for_each(|at| restart_with_mode(&mut cluster, at, "auto"));
+    until_plain(&cluster);
+    fill(&mut cluster.client(1), KEYS, "v");
+    let file = cluster.members[1].node.write_configuration();
+    until("the status says why", || run(&file, "admin status", 0).contains("no_lru_crawler"));
+    cluster.members[0].datastore.as_mut().unwrap().restart_with(&["-o", "lru_crawler"]);
+    cluster.until_led();
+    until("the new memcached has all items", || count_with(&mut cluster.datastores()[0], KEYS, "v") == KEYS);
+}
