@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 /// Microseconds since the start of the load, on the one monotonic clock of the test program.
 pub type Micros = u64;
 
-/// The commands that one client at each node sends. A workload has its own keys.
+/// The commands that one client at each node sends. A workload has its own keys. The comments name the commands of
+/// Redis, and `workload::memcached` those of memcached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Workload {
     /// SADD of unique elements.
@@ -55,6 +56,18 @@ pub enum Promise {
     Fresh,
     /// In addition, every reply is one that a single Redis could have given.
     Linearizable,
+}
+
+/// The part of its acknowledged writes that a cluster must keep.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Retention {
+    /// Redis keeps the effect of every write.
+    #[default]
+    Writes,
+    /// memcached keeps every item. Without linearizability, an increment or an append may overwrite another one.
+    Items,
+    /// The same, but several datastores have lost their items, so any item may be missing.
+    Nothing,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +136,8 @@ pub struct Content {
     pub values: Vec<u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stream_ids: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cas_token: Option<u64>,
 }
 
 /// The keys of one rack, read directly from its datastores and not through their nodes.
@@ -141,6 +156,7 @@ pub enum Event {
 #[derive(Debug, Default, PartialEq)]
 pub struct History {
     pub promise: Promise,
+    pub retention: Retention,
     pub operations: Vec<Operation>,
     pub events: Vec<(Micros, Event)>,
     pub replicas: Vec<Replica>,
@@ -151,7 +167,12 @@ pub struct History {
 /// A line of a saved history.
 #[derive(Serialize, Deserialize)]
 enum Line {
-    Run { promise: Promise, converged_after: Option<Micros> },
+    Run {
+        promise: Promise,
+        #[serde(default)]
+        retention: Retention,
+        converged_after: Option<Micros>,
+    },
     Operation(Operation),
     Event(Micros, Event),
     Replica(Replica),
@@ -163,7 +184,10 @@ impl History {
         let mut lines: Vec<_> = self.events.into_iter().map(|(at, event)| (at, Line::Event(at, event))).collect();
         lines.extend(self.operations.into_iter().map(|operation| (operation.start, Line::Operation(operation))));
         lines.extend(self.replicas.into_iter().map(|replica| (Micros::MAX, Line::Replica(replica))));
-        lines.push((Micros::MAX, Line::Run { promise: self.promise, converged_after: self.converged_after }));
+        lines.push((
+            Micros::MAX,
+            Line::Run { promise: self.promise, retention: self.retention, converged_after: self.converged_after },
+        ));
         lines.sort_by_key(|(at, _)| *at);
         let mut file = BufWriter::new(File::create(path).with_context(|| format!("cannot write {}", path.display()))?);
         for (_, line) in lines {
@@ -177,9 +201,10 @@ impl History {
         let (mut history, mut has_end) = (History::default(), false);
         for (index, line) in BufReader::new(file).lines().enumerate() {
             match serde_json::from_str(&line?).with_context(|| format!("{}:{}", path.display(), index + 1))? {
-                Line::Run { promise, converged_after } => {
+                Line::Run { promise, retention, converged_after } => {
                     has_end = true;
                     history.promise = promise;
+                    history.retention = retention;
                     history.converged_after = converged_after;
                 }
                 Line::Operation(operation) => history.operations.push(operation),

@@ -1,4 +1,4 @@
-//! One host: a node and its Redis in a network namespace, with their configuration, program and clock.
+//! One host: a node and its datastore in a network namespace, with their configuration, program and clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -17,9 +17,10 @@ use nix::unistd::Pid;
 use crate::disk::StallableDisk;
 use crate::network::Namespace;
 use crate::process::{Process, wait_for};
-use crate::resp::Connection;
+use crate::resp;
 use crate::ring::peer_address;
-use crate::scenario::{Release, Scenario, Step};
+use crate::scenario::{Release, Scenario, Step, Store};
+use crate::store::Connection;
 
 /// The addresses within a host's namespace.
 pub const NODE: SocketAddr = local(8102);
@@ -47,9 +48,12 @@ pub struct Programs {
     /// The daemon of the last release without the log, for the scenarios that upgrade a plain cluster
     #[arg(long)]
     pub previous_plain: Option<PathBuf>,
-    /// The datastore
+    /// The datastore for the scenarios of Redis
     #[arg(long, default_value = "redis-server")]
     pub datastore: PathBuf,
+    /// The datastore for the scenarios of memcached, 1.6.27 or later [default: that of `cargo xtask test`]
+    #[arg(long, default_value = "memcached", hide_default_value = true)]
+    pub memcached: PathBuf,
     /// An option for the configuration of every node, such as compare_percent=0; an empty value removes the option
     #[arg(long = "option", value_name = "KEY=VALUE")]
     pub options: Vec<String>,
@@ -68,6 +72,14 @@ impl Programs {
         let earlier = [("previous", &self.previous), ("previous-plain", &self.previous_plain)];
         let earlier = earlier.into_iter().filter_map(|(name, path)| Some((name, path.as_deref()?)));
         [("daemon", self.daemon.as_path())].into_iter().chain(earlier)
+    }
+
+    /// Returns the program of a datastore, with the name of its option.
+    pub fn datastore_for(&self, store: Store) -> (&'static str, &Path) {
+        match store {
+            Store::Redis => ("datastore", &self.datastore),
+            Store::Memcached => ("memcached", &self.memcached),
+        }
     }
 
     pub fn has_earlier_release(&self) -> bool {
@@ -93,6 +105,7 @@ pub struct Host {
     pub stallable_disk: Option<StallableDisk>,
     /// The daemon under test is at the node's path.
     is_upgraded: bool,
+    store: Store,
     directory: PathBuf,
 }
 
@@ -109,10 +122,17 @@ impl Host {
         fs::write(directory.join("node.yml"), configuration(index, scenario, &programs.options)?)?;
         node.command.args(["-c", "node.yml", "-p"]).arg(directory.join("node.pid"));
 
-        let mut datastore = Process::new(&programs.datastore, "datastore", &directory, namespace.clone())?;
-        datastore.command.args(["--port", &DATASTORE.port().to_string(), "--protected-mode", "no", "--save", ""]);
-        datastore.command.args(["--appendonly", if scenario.has_aof { "yes" } else { "no" }]);
-        datastore.command.arg("--dir").arg(&datastore.disk);
+        let (store, port) = (scenario.store, DATASTORE.port().to_string());
+        let mut datastore = Process::new(programs.datastore_for(store).1, "datastore", &directory, namespace.clone())?;
+        match store {
+            Store::Redis => {
+                datastore.command.args(["--port", &port, "--protected-mode", "no", "--save", ""]);
+                datastore.command.args(["--appendonly", if scenario.has_aof { "yes" } else { "no" }]);
+                datastore.command.arg("--dir").arg(&datastore.disk);
+            }
+            // -I: the largest item, for `Step::LargeWrite`.
+            Store::Memcached => _ = datastore.command.args(["-u", "root", "-p", &port, "-t", "2", "-I", "4m"]),
+        }
 
         if scenario.has_skew(index) {
             fs::write(directory.join("clock"), "+0")?;
@@ -128,7 +148,8 @@ impl Host {
         let is_stalled = scenario.schedule().contains(&Step::StallDisk(index));
         let stallable_disk = is_stalled.then(|| StallableDisk::mount(&node.disk)).transpose()?;
         let is_down = Arc::default();
-        let mut host = Host { node, datastore, namespace, is_down, stallable_disk, is_upgraded: false, directory };
+        let mut host =
+            Host { node, datastore, namespace, is_down, stallable_disk, is_upgraded: false, store, directory };
         host.install(programs, scenario.upgrades_from)?;
         Ok(host)
     }
@@ -179,8 +200,8 @@ impl Host {
     /// Copies the node's state directory and the datastore's files.
     pub fn save_snapshot(&self, has_aof: bool) -> Result<()> {
         ensure!(!self.node.is_up(), "a snapshot needs a node that is stopped");
-        let saves = || self.connect_datastore().and_then(|mut datastore| datastore.query(&["SAVE"])).is_ok();
-        ensure!(has_aof || wait_for(saves), "the datastore does not save its keys");
+        let saves = || self.ask_redis(&["SAVE"]).is_ok();
+        ensure!(has_aof || self.store == Store::Memcached || wait_for(saves), "the datastore does not save its keys");
         self.node.save_disk()?;
         self.datastore.save_disk()?;
         // Until the snapshot is restored, a datastore without an append-only file still restarts empty.
@@ -207,27 +228,41 @@ impl Host {
         fs::read_to_string(self.directory.join("node.pid")).ok()?.trim().parse().ok().map(Pid::from_raw)
     }
 
-    /// Sets the clock, and waits until a running datastore shows it: a skew without effect would pass any check.
+    /// Sets the clock, and waits until a running process shows it: a skew without effect would pass any check.
     pub fn skew(&self, seconds: i64) -> Result<()> {
         let next = self.directory.join("clock.next");
         fs::write(&next, format!("{seconds:+}"))?;
         fs::rename(next, self.directory.join("clock"))?;
-        let offset = || {
-            let reply = self.connect_datastore().ok()?.query(&["TIME"]).ok()?;
-            let now = SystemTime::UNIX_EPOCH.elapsed().ok()?.as_secs() as i64;
-            Some(reply.texts().first()?.parse::<i64>().ok()? - now)
+        let (process, time): (_, fn(&Host) -> Option<i64>) = match self.store {
+            Store::Redis => (&self.datastore, Host::time_of_redis),
+            // memcached reads the wall clock only when it starts.
+            Store::Memcached => (&self.node, Host::time_of_node),
         };
+        let offset = || Some(time(self)? - SystemTime::UNIX_EPOCH.elapsed().ok()?.as_secs() as i64);
         let has_effect = || offset().is_some_and(|offset| (offset - seconds).abs() <= 1);
-        ensure!(!self.datastore.is_up() || wait_for(has_effect), "libfaketime does not change the datastore's clock");
+        ensure!(!process.is_up() || wait_for(has_effect), "libfaketime does not change the host's clock");
         Ok(())
     }
 
+    fn time_of_redis(&self) -> Option<i64> {
+        self.ask_redis(&["TIME"]).ok()?.texts().first()?.parse().ok()
+    }
+
+    fn time_of_node(&self) -> Option<i64> {
+        let reply = self.request("GET", "/info").ok()?;
+        serde_json::from_str::<serde_json::Value>(reply.split_once("\r\n\r\n")?.1).ok()?["timestamp"].as_i64()
+    }
+
+    pub fn ask_redis(&self, words: &[&str]) -> io::Result<resp::Reply> {
+        self.namespace.run(|| resp::Connection::open(DATASTORE, REPLY_TIMEOUT))?.query(words)
+    }
+
     pub fn connect_node(&self) -> io::Result<Connection> {
-        self.namespace.run(|| Connection::open(NODE, REPLY_TIMEOUT))
+        self.namespace.run(|| Connection::open(self.store, NODE))
     }
 
     pub fn connect_datastore(&self) -> io::Result<Connection> {
-        self.namespace.run(|| Connection::open(DATASTORE, REPLY_TIMEOUT))
+        self.namespace.run(|| Connection::open(self.store, DATASTORE))
     }
 
     pub fn is_ready(&self) -> bool {
@@ -306,6 +341,9 @@ fn configuration(index: usize, scenario: &Scenario, options: &[String]) -> Resul
         // The fast path attaches to cgroups, which the sandbox shares with the machine.
         ("kernel", "{mode: 'off'}".into()),
     ]);
+    if scenario.store == Store::Memcached {
+        settings.insert("data_store", "1".into());
+    }
     if scenario.changes_members() {
         settings.insert("enable_gossip", "true".into());
     }

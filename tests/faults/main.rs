@@ -8,6 +8,8 @@
 //! `target/faults/NAME`. The daemon of `--previous` is that of e4cfc3c5, and the one of `--previous-plain` that of
 //! fac568f. All daemons must be the programs themselves, not scripts that start them.
 //!
+//! `--store memcached` chooses the scenarios of memcached, also for `--random`.
+//!
 //! The column `lost` counts the missing writes that were acknowledged, or that a linearizable reply has shown.
 
 mod check;
@@ -15,6 +17,7 @@ mod disk;
 mod history;
 mod host;
 mod known;
+mod memcache;
 mod network;
 mod process;
 mod random;
@@ -24,6 +27,7 @@ mod ring;
 mod sandbox;
 mod scenario;
 mod scenarios;
+mod store;
 mod suite;
 mod table;
 mod workload;

@@ -91,7 +91,7 @@ impl<'a> Recorder<'a> {
         ring.members.iter().try_for_each(|host| hosts[*host].node.start())?;
         await_start(&mut hosts, ring.members.clone(), |host| host.connect_node().is_ok())?;
 
-        let history = History { promise: scenario.promise(), ..History::default() };
+        let history = History { promise: scenario.promise(), retention: scenario.retention(), ..History::default() };
         let (origin, performed, baselines) = (Instant::now(), Vec::new(), Vec::new());
         let mut recorder =
             Recorder { scenario, programs, network, hosts, ring, leaving: None, baselines, origin, history, performed };
@@ -108,9 +108,9 @@ impl<'a> Recorder<'a> {
         if scenario.schedule().contains(&Step::KeptLog) {
             recorder.baselines = recorder.hosts.iter().map(Baseline::of).collect::<Result<_>>()?;
         }
-        // An older version of the log notices no flush.
-        let has_flush = scenario.schedule().iter().any(|step| matches!(step, Step::Flush(_)));
-        if has_flush && recorder.hosts[0].has_log() == Some(true) {
+        // An older version of the log notices no flush, and lets a large value delay the heartbeats.
+        let needs_newest = scenario.schedule().iter().any(|step| matches!(step, Step::Flush(_) | Step::LargeWrite(..)));
+        if needs_newest && recorder.hosts[0].has_log() == Some(true) {
             recorder.await_newest_version();
         }
         recorder.origin = Instant::now();
@@ -121,10 +121,8 @@ impl<'a> Recorder<'a> {
     fn is_connected(&self) -> bool {
         self.ring.members.iter().all(|index| {
             let key = format!("probe:{index}");
-            let has_key = |host: &usize| {
-                let reply = self.hosts[*host].connect_datastore().and_then(|mut it| it.query(&["EXISTS", &key]));
-                reply.is_ok_and(|reply| reply.texts() == ["1"])
-            };
+            let has_key =
+                |host: &usize| self.hosts[*host].connect_datastore().and_then(|mut it| it.has(&key)).unwrap_or(false);
             serves(&self.hosts[*index], &key) && self.ring.racks().iter().all(|rack| rack.iter().any(has_key))
         })
     }
@@ -136,7 +134,8 @@ impl<'a> Recorder<'a> {
             let mut clients = Vec::new();
             for (index, host) in self.hosts.iter().enumerate() {
                 for workload in scenario.workloads {
-                    let client = Client::new(scenario, index, *workload, random.fork());
+                    let neighbour = self.hosts[scenario.neighbour(index)].namespace.clone();
+                    let client = Client::new(scenario, index, neighbour, *workload, random.fork());
                     let (namespace, is_down) = (host.namespace.clone(), host.is_down.clone());
                     clients.push(scope.spawn(move || {
                         namespace.enter();
@@ -196,8 +195,7 @@ impl<'a> Recorder<'a> {
                 }
             }
             Step::TakesWrite(host) => {
-                if let Err(error) = self.hosts[host].connect_node().and_then(|mut it| it.query(&["SET", "probe", "1"]))
-                {
+                if let Err(error) = self.hosts[host].connect_node().and_then(|mut it| it.set("probe", "1")) {
                     self.record(Event::Unavailable(format!("node {host} takes no write: {error}")));
                 }
             }
@@ -219,8 +217,8 @@ impl<'a> Recorder<'a> {
             Step::Install(host) => self.hosts[host].install(self.programs, None)?,
             Step::Downgrade(host) => self.hosts[host].install(self.programs, self.scenario.upgrades_from)?,
             Step::Replication(host, value) => self.hosts[host].set_option("replication", value)?,
-            Step::ForgetScripts(host) => drop(self.hosts[host].connect_datastore()?.query(&["SCRIPT", "FLUSH"])?),
-            Step::Flush(host) => drop(self.hosts[host].connect_datastore().and_then(|mut it| it.query(&["FLUSHDB"]))),
+            Step::ForgetScripts(host) => drop(self.hosts[host].ask_redis(&["SCRIPT", "FLUSH"])?),
+            Step::Flush(host) => drop(self.hosts[host].connect_datastore().and_then(|mut it| it.flush())),
             Step::Join(host) | Step::Replace(host) => self.join(host)?,
             Step::Move(host, position) => self.move_to(host, position),
             Step::Leave(host) => self.leave(host),
@@ -323,16 +321,15 @@ impl<'a> Recorder<'a> {
     }
 
     fn snapshot(&self) -> io::Result<Snapshot> {
-        let read = |host: usize| {
-            let (mut datastore, mut replica) = (self.hosts[host].connect_datastore()?, Replica::new());
-            for workload in self.scenario.workloads.iter().chain(&[Workload::Idle]) {
-                replica.extend(workload::read_all(&mut datastore, *workload)?);
-            }
-            Ok((host, replica))
-        };
+        let workloads = [self.scenario.workloads, &[Workload::Idle]].concat();
+        let read = |host: usize| Ok((host, self.hosts[host].connect_datastore()?.read_all(&workloads)?));
         let mut snapshot = Snapshot::default();
         for rack in self.ring.racks() {
-            let (replica, strays) = ring::join(&rack.into_iter().map(read).collect::<io::Result<Vec<_>>>()?);
+            let (mut replica, strays) = ring::join(&rack.into_iter().map(read).collect::<io::Result<Vec<_>>>()?);
+            // Without the log each memcached chooses its own tokens.
+            if self.scenario.ends_plain() {
+                replica.values_mut().for_each(|content| content.cas_token = None);
+            }
             snapshot.replicas.push(replica);
             snapshot.strays.extend(strays);
         }
@@ -379,7 +376,7 @@ impl<'a> Recorder<'a> {
                 && !lacks_third
                 && !is_plain_release
                 && !one.is_host_down
-                && (text.contains("ERR ") || text.contains("EXECABORT"))
+                && ["ERR ", "ERROR", "EXECABORT"].iter().any(|word| text.contains(word))
         };
         let event =
             |one: &Operation| (one.end, Event::Unavailable(format!("node {} answers {:?}", one.node, one.outcome)));
@@ -447,10 +444,10 @@ fn await_start(
 }
 
 fn has_datastore(host: &Host) -> bool {
-    host.connect_datastore().and_then(|mut datastore| datastore.query(&["DBSIZE"])).is_ok()
+    host.connect_datastore().and_then(|mut datastore| datastore.has("probe")).is_ok()
 }
 
 /// Returns true if the node is ready and acknowledges a write of this key.
 fn serves(host: &Host, key: &str) -> bool {
-    host.is_ready() && host.connect_node().and_then(|mut node| node.query(&["SET", key, "1"])).is_ok()
+    host.is_ready() && host.connect_node().and_then(|mut node| node.set(key, "1")).is_ok()
 }

@@ -4,6 +4,8 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use crate::network::connect;
+
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reply {
     Nil,
@@ -28,11 +30,7 @@ pub struct Connection(BufReader<TcpStream>);
 
 impl Connection {
     pub fn open(address: SocketAddr, timeout: Duration) -> io::Result<Connection> {
-        let stream = TcpStream::connect_timeout(&address, timeout)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(timeout))?;
-        stream.set_write_timeout(Some(timeout))?;
-        Ok(Connection(BufReader::new(stream)))
+        connect(address, timeout).map(BufReader::new).map(Connection)
     }
 
     pub fn call(&mut self, arguments: &[&str]) -> io::Result<Reply> {

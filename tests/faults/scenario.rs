@@ -1,11 +1,12 @@
 //! The parts of a scenario: a cluster, its load, and a schedule of faults. The rows are in `scenarios`.
 
-use crate::history::{Promise, Workload};
+use crate::history::{Promise, Retention, Workload};
 use crate::ring::{Place, Position, Ring};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Scenario {
     pub name: &'static str,
+    pub store: Store,
     /// The number of racks in each datacenter. Racks and hosts are numbered across datacenters from 0.
     pub racks: &'static [usize],
     /// The position of each host of each rack. Without this list a rack has one host, at position 0.
@@ -36,6 +37,13 @@ pub struct Scenario {
     pub upgrades_from: Option<Release>,
     /// The steps run under load. After the last one every fault is undone.
     pub steps: &'static [Step],
+}
+
+/// The kind of the datastores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Store {
+    Redis,
+    Memcached,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +127,7 @@ pub enum Step {
     Replication(usize, &'static str),
     /// SCRIPT FLUSH at this host's datastore.
     ForgetScripts(usize),
-    /// FLUSHDB at this host's datastore, if that runs.
+    /// FLUSHDB or `flush_all` at this host's datastore, if that runs.
     Flush(usize),
 
     /// Starts a spare host. This step and the next four only begin a change of the members.
@@ -208,6 +216,26 @@ impl Scenario {
         }
     }
 
+    /// Returns the retention that follows from the schedule. The other racks make up for the loss of one memcached.
+    pub fn retention(&self) -> Retention {
+        let mut emptied = self.schedule().into_iter().filter_map(|step| match step {
+            Step::Kill(Target::Datastore(host)) | Step::Stop(Target::Datastore(host)) => Some(host),
+            Step::Flush(host) | Step::Destroy(host) | Step::RestoreSnapshot(host) => Some(host),
+            _ => None,
+        });
+        let loses_several = emptied.next().is_some_and(|first| emptied.any(|host| host != first));
+        match self.store {
+            Store::Redis => Retention::Writes,
+            Store::Memcached if loses_several => Retention::Nothing,
+            Store::Memcached => Retention::Items,
+        }
+    }
+
+    /// Returns the next host that is a member throughout, or this one if there is no other.
+    pub fn neighbour(&self, host: usize) -> usize {
+        (host + 1..self.datacenters().len()).chain(0..host).find(|other| self.keeps(*other)).unwrap_or(host)
+    }
+
     /// Returns the steps with every `Repeat` written out.
     pub fn schedule(&self) -> Vec<Step> {
         unroll(self.steps)
@@ -246,6 +274,11 @@ impl Scenario {
     pub fn keeps(&self, host: usize) -> bool {
         let changes = [Step::Join(host), Step::Leave(host), Step::Destroy(host)];
         !self.schedule().iter().any(|step| changes.contains(step))
+    }
+
+    pub fn ends_plain(&self) -> bool {
+        let last = self.schedule().into_iter().rfind(|step| matches!(step, Step::Replication(..)));
+        matches!(last, Some(Step::Replication(_, "plain")))
     }
 
     pub fn has_skew(&self, host: usize) -> bool {

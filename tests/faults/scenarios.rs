@@ -1,5 +1,6 @@
 //! The table of scenarios. A new one is a row here, and a row in `known` for as long as the product fails it.
 
+pub mod memcached;
 mod upgrades;
 
 use crate::history::Workload::{
@@ -7,7 +8,6 @@ use crate::history::Workload::{
 };
 use crate::scenario::Keys::{OneWriter, Racing, Shared};
 use crate::scenario::Level::{EachSafeQuorum, One, Quorum, SafeQuorum};
-use crate::scenario::Scenario;
 use crate::scenario::Step::{
     self, Bandwidth, Changed, Cut, CutDatacenters, CutOneWay, Delay, DelayDatacenters, Destroy, FillDisk,
     ForgetScripts, HasLog, HotRestart, Isolate, Join, Kill, LargeWrite, Leave, Move, Pause, Ready, ReadyWithin,
@@ -15,6 +15,7 @@ use crate::scenario::Step::{
     StallDisk, Start, Stop, TakesWrite, UnreadyWithin, Wait, Writes,
 };
 use crate::scenario::Target::{Datastore, Node};
+use crate::scenario::{Scenario, Store};
 
 pub const ALL_WORKLOADS: &[Workload] =
     &[Sets, Hashes, Lists, Streams, Scripts, CachedScripts, Counters, Watch, Registers, Deletes, Locks, Queues];
@@ -26,6 +27,7 @@ const AT_QUORUM: &[Workload] = &[Sets, Lists, Streams, Scripts, Counters, Watch,
 /// The values of the fields that a row leaves out.
 pub const BASE: Scenario = Scenario {
     name: "",
+    store: Store::Redis,
     racks: &[3],
     positions: &[],
     spares: &[],
@@ -76,10 +78,14 @@ pub const SAMPLE: &[&str] = &[
     "narrow-links",
     "snapshot-restored-cut",
     "all-restart-without-disk",
+    "memcached-leader-killed",
+    "memcached-datastore-emptied",
+    "memcached-all-emptied",
+    "memcached-racing-datacenters",
 ];
 
 pub fn all() -> impl Iterator<Item = Scenario> {
-    SCENARIOS.iter().chain(upgrades::SCENARIOS).copied()
+    SCENARIOS.iter().chain(upgrades::SCENARIOS).copied().chain(memcached::all())
 }
 
 #[rustfmt::skip]

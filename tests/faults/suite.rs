@@ -15,8 +15,8 @@ use crate::history::History;
 use crate::host::Programs;
 use crate::known::{self, Verdict};
 use crate::random::Kind;
-use crate::scenario::{Release, Scenario};
-use crate::scenarios::{self, SAMPLE};
+use crate::scenario::{Release, Scenario, Store};
+use crate::scenarios::{self, SAMPLE, memcached};
 use crate::{random, record, sandbox, table};
 
 const PLAIN: &str = "replication=plain";
@@ -28,7 +28,7 @@ const QUIET_TIME_IF_KNOWN: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// The scenarios to run, or `random` for that of the seed [default: all; with an earlier release, all upgrades from it]
+    /// The scenarios to run, or `random` or `memcached-random` for that of the seed [default: all; with an earlier release, all upgrades from it]
     names: Vec<String>,
     /// Run the scenarios for CI
     #[arg(long, conflicts_with_all = ["names", "random"])]
@@ -39,6 +39,9 @@ pub struct Args {
     /// Use only the seeds of one kind of random scenario [default: both; with plain replication, fixed]
     #[arg(long, requires = "random")]
     kind: Option<Kind>,
+    /// Only the scenarios of this datastore [default: both; with --random, redis]
+    #[arg(long, conflicts_with = "names")]
+    store: Option<Store>,
     /// Print the chosen scenarios instead of running them
     #[arg(long, conflicts_with = "random")]
     list: bool,
@@ -80,7 +83,8 @@ pub fn run(args: Args) -> Result<()> {
             let seeds = (0..).map(move |offset| seed.wrapping_add(offset));
             let rounds = seeds.filter(move |seed| kind.is_none_or(|kind| kind == Kind::of(*seed))).enumerate();
             let rounds = rounds.take_while(move |(round, _)| *round == 0 || start.elapsed().as_secs() < seconds);
-            Box::new(rounds.map(|(_, seed)| (random::scenario(seed), seed)))
+            let adapt = if args.store == Some(Store::Memcached) { memcached::adapted } else { std::convert::identity };
+            Box::new(rounds.map(move |(_, seed)| (adapt(random::scenario(seed)), seed)))
         }
         None => Box::new(chosen.into_iter().map(move |scenario| (scenario, seed))),
     });
@@ -104,7 +108,9 @@ fn is_plain(args: &Args) -> bool {
 }
 
 fn choose(args: &Args, seed: u64) -> Result<Vec<Scenario>> {
-    let applies = |scenario: &Scenario| !scenario.needs_log || !is_plain(args);
+    let applies = |scenario: &Scenario| {
+        (!scenario.needs_log || !is_plain(args)) && args.store.is_none_or(|store| store == scenario.store)
+    };
     if args.sample && !args.programs.has_earlier_release() {
         SAMPLE.iter().map(|name| find(name, seed)).filter(|found| found.as_ref().map_or(true, applies)).collect()
     } else if args.names.is_empty() {
@@ -123,13 +129,16 @@ fn find(name: &str, seed: u64) -> Result<Scenario> {
     match scenarios::all().find(|scenario| scenario.name == name) {
         Some(scenario) => Ok(scenario),
         None if name == random::NAME => Ok(random::scenario(seed)),
+        None if name.strip_prefix(memcached::PREFIX) == Some(random::NAME) => {
+            Ok(memcached::adapted(random::scenario(seed)))
+        }
         None => bail!("there is no scenario {name}; --list prints them"),
     }
 }
 
 /// Returns the options that a repetition of a run needs.
-fn repeated_options(args: &Args) -> String {
-    let paths = args.programs.daemons().chain([("datastore", args.programs.datastore.as_path())]);
+fn repeated_options(args: &Args, store: Store) -> String {
+    let paths = args.programs.daemons().chain([args.programs.datastore_for(store)]);
     let paths = paths.map(|(name, path)| format!("--{name} {}", path.display()));
     let options = args.programs.options.iter().map(|option| format!("--option '{option}'"));
     paths.chain(options).chain(args.strict.then(|| "--strict".into())).collect::<Vec<_>>().join(" ")
@@ -138,7 +147,8 @@ fn repeated_options(args: &Args) -> String {
 /// Runs a scenario and prints its row. `None`: the run did not take place.
 fn run_one(args: &Args, scenario: &Scenario, seed: u64) -> Option<Verdict> {
     let start = Instant::now();
-    let name = if scenario.name == random::NAME { format!("random-{seed}") } else { scenario.name.into() };
+    let name =
+        if scenario.name.ends_with(random::NAME) { format!("{}-{seed}", scenario.name) } else { scenario.name.into() };
     let directory = args.output.join(&name);
     let has_log = scenario.upgrades_from != Some(Release::Plain) && !is_plain(args);
     let known = known::find(scenario.name, has_log).filter(|_| !args.strict);
@@ -150,7 +160,7 @@ fn run_one(args: &Args, scenario: &Scenario, seed: u64) -> Option<Verdict> {
     for host in 0..scenario.datacenters().len() {
         let _ = fs::remove_file(directory.join(format!("host{host}/dynomite")));
     }
-    let again = format!("{} --seed {seed} {}", scenario.name, repeated_options(args));
+    let again = format!("{} --seed {seed} {}", scenario.name, repeated_options(args, scenario.store));
     let files = format!("\n    files: {}\n    again with: {again}", directory.display());
     let report = match recorded {
         Ok(history) => check(&history),
@@ -205,10 +215,10 @@ fn record_in_sandbox(
     for (name, daemon) in programs.daemons() {
         arguments.extend([format!("--{name}").into(), daemon.canonicalize()?.into()]);
     }
+    let (option, datastore) = programs.datastore_for(scenario.store);
     // A name without a directory is searched in PATH.
-    let is_name = programs.datastore.iter().count() == 1;
-    let datastore = if is_name { programs.datastore.clone() } else { path::absolute(&programs.datastore)? };
-    arguments.extend(["--datastore".into(), datastore.into()]);
+    let datastore = if datastore.iter().count() == 1 { datastore.into() } else { path::absolute(datastore)? };
+    arguments.extend([format!("--{option}").into(), datastore.into()]);
     arguments.extend(programs.options.iter().map(|option| format!("--option={option}").into()));
     sandbox::run(&arguments)?;
     History::load(&directory.join(HISTORY_FILE))

@@ -20,7 +20,7 @@ const COUNTED: [(&str, Anomaly); 6] = [
     ("given twice", Anomaly::GivenTwice),
     ("reordered", Anomaly::Reordered),
 ];
-const NAME_WIDTH: usize = 24;
+const NAME_WIDTH: usize = 35;
 /// The width of a column with a short title.
 const COLUMN_WIDTH_MIN: usize = 6;
 const EXAMPLES_PER_ANOMALY: usize = 3;

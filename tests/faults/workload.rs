@@ -2,16 +2,20 @@
 //!
 //! Each request has one key, so no workload needs a hash tag.
 
+pub mod memcached;
+pub mod redis;
+
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Barrier, RwLock, RwLockWriteGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::history::{Action, Content, Micros, Operation, Outcome, Workload};
-use crate::host::{NODE, REPLY_TIMEOUT};
-use crate::resp::{Connection, Reply};
+use crate::history::{Action, Micros, Operation, Outcome, Workload};
+use crate::host::NODE;
+use crate::network::Namespace;
 use crate::scenario::{Keys, Scenario};
+use crate::store::Connection;
 
 /// The keys of a workload, or of each of its writers. They are few, so that both sides of a cut write the same ones.
 const KEYS: u64 = 4;
@@ -22,13 +26,6 @@ const VALUES_PER_NODE: u64 = 1_000_000;
 const IDLE_KEYS_PER_REQUEST: usize = 250;
 /// Stands for a reply that is not a number. No client writes it, so the checkers report it.
 const NOT_A_NUMBER: u64 = u64::MAX;
-
-const COMMAND_SCRIPT: &str = "return redis.call(unpack(ARGV))";
-const COUNT_SCRIPT: &str = "return redis.call('zincrby', KEYS[1], 1, ARGV[1])";
-const FAILING_SCRIPT: &str = "redis.call('zincrby', KEYS[1], 1, ARGV[1]) return redis.error_reply('BUSY by itself')";
-const COUNT_SCRIPT_SHA1: &str = "5c1c5276dfa11b5a7a8c088619d91fd264979c2d";
-const UNLOCK_SCRIPT: &str =
-    "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0";
 
 /// The state that all clients share with the schedule.
 pub struct Load {
@@ -79,15 +76,23 @@ pub struct Client<'a> {
     workload: Workload,
     random: fastrand::Rng,
     connection: Option<Connection>,
+    /// The host whose node gives this client its cas tokens.
+    neighbour: Namespace,
     last_value: u64,
     /// The keys that this client has set or locked and not yet deleted or released, with their values.
     held: Vec<(String, u64)>,
 }
 
 impl<'a> Client<'a> {
-    pub fn new(scenario: &'a Scenario, node: usize, workload: Workload, random: fastrand::Rng) -> Client<'a> {
+    pub fn new(
+        scenario: &'a Scenario,
+        node: usize,
+        neighbour: Namespace,
+        workload: Workload,
+        random: fastrand::Rng,
+    ) -> Client<'a> {
         let last_value = node as u64 * VALUES_PER_NODE;
-        Client { scenario, node, workload, random, connection: None, last_value, held: Vec::new() }
+        Client { scenario, node, workload, random, connection: None, neighbour, last_value, held: Vec::new() }
     }
 
     /// Sends requests until the load is over. The calling thread must be in the node's namespace.
@@ -158,89 +163,21 @@ impl<'a> Client<'a> {
     }
 
     fn perform(&mut self, key: &str, action: Action) -> Outcome {
-        let mut connection = match self.connection.take().map_or_else(|| Connection::open(NODE, REPLY_TIMEOUT), Ok) {
-            Ok(connection) => connection,
-            Err(error) => return Outcome::Failed(error.to_string()),
+        let mut connection =
+            match self.connection.take().map_or_else(|| Connection::open(self.scenario.store, NODE), Ok) {
+                Ok(connection) => connection,
+                Err(error) => return Outcome::Failed(error.to_string()),
+            };
+        let outcome = match &mut connection {
+            Connection::Redis(node) => redis::send(node, self.workload, key, action, self.scenario.in_scripts),
+            Connection::Memcached(node) => memcached::send(node, &self.neighbour, self.workload, key, action),
         };
-        let outcome = send(&mut connection, self.workload, key, action, self.scenario.in_scripts);
         // After a timeout a late reply may still come, and after a failed transaction WATCH may still be in force.
         if !matches!(outcome, Err(_) | Ok(Outcome::Failed(_))) {
             self.connection = Some(connection);
         }
         outcome.unwrap_or_else(|error| Outcome::Unknown(error.to_string()))
     }
-}
-
-fn send(
-    connection: &mut Connection,
-    workload: Workload,
-    key: &str,
-    action: Action,
-    in_script: bool,
-) -> io::Result<Outcome> {
-    let head: &[&str] = if in_script { &["EVAL", COMMAND_SCRIPT, "1", key] } else { &[] };
-    let write = |connection: &mut Connection, words: &[&str]| connection.call(&[head, words].concat());
-    let value = match action {
-        Action::Add(value) | Action::Write(value) | Action::Lock(value) | Action::Unlock(value) => value.to_string(),
-        _ => String::new(),
-    };
-    let reply = match (action, workload) {
-        (Action::Increment, Workload::Watch) => return increment_watched(connection, key),
-        (Action::Add(_), Workload::Sets) => write(connection, &["SADD", key, &value])?,
-        (Action::Add(_), Workload::Hashes) => write(connection, &["HSET", key, &value, "1"])?,
-        (Action::Add(_), Workload::Streams) => write(connection, &["XADD", key, "*", "value", &value])?,
-        (Action::Add(_), Workload::Scripts) => connection.call(&["EVAL", COUNT_SCRIPT, "1", key, &value])?,
-        (Action::Add(_), Workload::CachedScripts) => {
-            match connection.call(&["EVALSHA", COUNT_SCRIPT_SHA1, "1", key, &value])? {
-                // Client libraries take NOSCRIPT to mean that nothing was executed.
-                Reply::Error(text) if text.starts_with("NOSCRIPT") => {
-                    connection.call(&["EVAL", COUNT_SCRIPT, "1", key, &value])?
-                }
-                reply => reply,
-            }
-        }
-        (Action::Add(_), Workload::FailingScripts) => {
-            match connection.call(&["EVAL", FAILING_SCRIPT, "1", key, &value])? {
-                Reply::Error(text) if text == "BUSY by itself" => Reply::Nil,
-                reply => reply,
-            }
-        }
-        (Action::Add(_), _) => write(connection, &["RPUSH", key, &value])?,
-        (Action::Increment, _) => write(connection, &["INCR", key])?,
-        (Action::Write(_), _) => write(connection, &["SET", key, &value])?,
-        (Action::Delete, _) => write(connection, &["DEL", key])?,
-        (Action::Read, _) => connection.call(&read_command(workload, key))?,
-        (Action::Lock(_), _) => write(connection, &["SET", key, &value, "NX"])?,
-        (Action::Unlock(_), _) => connection.call(&["EVAL", UNLOCK_SCRIPT, "1", key, &value])?,
-        (Action::Pop, _) => write(connection, &["LPOP", key])?,
-    };
-    Ok(match (action, reply) {
-        (_, Reply::Error(text)) => Outcome::Unknown(text),
-        (Action::Lock(_), Reply::Nil) => Outcome::Refused,
-        (Action::Unlock(_), Reply::Text(deleted)) if deleted == "0" => Outcome::Refused,
-        (Action::Read | Action::Pop | Action::Increment, reply) => Outcome::Done(content(workload, &reply).values),
-        _ => Outcome::Done(Vec::new()),
-    })
-}
-
-fn increment_watched(connection: &mut Connection, key: &str) -> io::Result<Outcome> {
-    let mut prepare = || {
-        connection.query(&["WATCH", key])?;
-        let next = connection.query(&["GET", key])?.texts().first().map_or(0, |text| number(text)).saturating_add(1);
-        connection.query(&["MULTI"])?;
-        connection.query(&["SET", key, &next.to_string()])?;
-        Ok::<_, io::Error>(next)
-    };
-    let next = match prepare() {
-        Ok(next) => next,
-        Err(error) => return Ok(Outcome::Failed(error.to_string())),
-    };
-    Ok(match connection.call(&["EXEC"])? {
-        Reply::Nil => Outcome::Refused,
-        Reply::Error(text) if text.starts_with("EXECABORT") => Outcome::Failed(text),
-        Reply::Array(replies) if replies == [Reply::Text("OK".into())] => Outcome::Done(vec![next]),
-        other => Outcome::Unknown(other.texts().join(" ")),
-    })
 }
 
 fn key_prefix(workload: Workload) -> String {
@@ -251,9 +188,8 @@ fn key_prefix(workload: Workload) -> String {
 pub fn write_idle_keys(node: &mut Connection, count: u64) -> io::Result<Vec<Operation>> {
     let key = |value: u64| format!("{}{value}", key_prefix(Workload::Idle));
     for first in (0..count).step_by(IDLE_KEYS_PER_REQUEST) {
-        let pairs = (first..count).take(IDLE_KEYS_PER_REQUEST).flat_map(|value| [key(value), value.to_string()]);
-        let words: Vec<String> = ["MSET".into()].into_iter().chain(pairs).collect();
-        node.query(&words.iter().map(String::as_str).collect::<Vec<_>>())?;
+        let pairs = (first..count).take(IDLE_KEYS_PER_REQUEST).map(|value| (key(value), value.to_string()));
+        node.set_all(&pairs.collect::<Vec<_>>())?;
     }
     let write = |value| Operation {
         start: 0,
@@ -277,65 +213,9 @@ pub fn write_large_key(
 ) -> Operation {
     let (workload, now) = (Workload::Idle, || load.origin.elapsed().as_micros() as Micros);
     let (key, start) = (format!("{}large-{value}", key_prefix(workload)), now());
-    let reply = connection.query(&["SET", &key, &("0".repeat(zeros) + &value.to_string())]);
-    let outcome = reply.map_or_else(|error| Outcome::Unknown(error.to_string()), |_| Outcome::Done(Vec::new()));
+    let reply = connection.set(&key, &("0".repeat(zeros) + &value.to_string()));
+    let outcome = reply.map_or_else(|error| Outcome::Unknown(error.to_string()), |()| Outcome::Done(Vec::new()));
     Operation { start, end: now(), node, workload, key, action: Action::Write(value), outcome, is_host_down: false }
-}
-
-/// Returns all keys of a workload that a datastore has.
-pub fn read_all(datastore: &mut Connection, workload: Workload) -> io::Result<Vec<(String, Content)>> {
-    let keys = datastore.query(&["KEYS", &format!("{}*", key_prefix(workload))])?;
-    if workload == Workload::Idle && !keys.texts().is_empty() {
-        let Reply::Array(values) = datastore.query(&[vec!["MGET"], keys.texts()].concat())? else {
-            return Err(io::Error::other("the reply to MGET is no array"));
-        };
-        let contents = values.iter().map(|value| content(workload, value));
-        return Ok(keys.texts().into_iter().map(String::from).zip(contents).collect());
-    }
-    let read = |key: &str| Ok((key.into(), content(workload, &datastore.query(&read_command(workload, key))?)));
-    keys.texts().into_iter().map(read).collect()
-}
-
-fn read_command(workload: Workload, key: &str) -> Vec<&str> {
-    match workload {
-        Workload::Sets => vec!["SMEMBERS", key],
-        Workload::Hashes => vec!["HGETALL", key],
-        Workload::Scripts | Workload::CachedScripts | Workload::FailingScripts => {
-            vec!["ZRANGE", key, "0", "-1", "WITHSCORES"]
-        }
-        Workload::Lists | Workload::Queues => vec!["LRANGE", key, "0", "-1"],
-        Workload::Streams => vec!["XRANGE", key, "-", "+"],
-        Workload::Counters
-        | Workload::Watch
-        | Workload::Registers
-        | Workload::Deletes
-        | Workload::Locks
-        | Workload::Idle => {
-            vec!["GET", key]
-        }
-    }
-}
-
-/// Returns the values in a reply. Those of unordered types are sorted.
-fn content(workload: Workload, reply: &Reply) -> Content {
-    let texts = reply.texts();
-    let mut content = Content::default();
-    match workload {
-        // A field or member stands once for each execution that it has counted, up to two.
-        Workload::Hashes | Workload::Scripts | Workload::CachedScripts | Workload::FailingScripts => {
-            let executions = |pair: &[&str]| vec![number(pair[0]); if pair.get(1) == Some(&"1") { 1 } else { 2 }];
-            content.values = texts.chunks(2).flat_map(executions).collect();
-        }
-        Workload::Streams => {
-            let entry = |entry: &[&str]| (entry[0].to_owned(), entry.get(2).map_or(NOT_A_NUMBER, |text| number(text)));
-            (content.stream_ids, content.values) = texts.chunks(3).map(entry).unzip();
-        }
-        _ => content.values = texts.into_iter().map(number).collect(),
-    }
-    if matches!(workload, Workload::Sets | Workload::Hashes) {
-        content.values.sort_unstable();
-    }
-    content
 }
 
 fn number(text: &str) -> u64 {

@@ -30,6 +30,9 @@ pub fn run(mut args: Args) -> Result<()> {
     if args.rest.first().is_none_or(|word| word != "check") {
         ensure!(setup::bring(setup::FAULTS)?, "programs that the fault suite needs are missing");
         args.default_to("--daemon", || build::daemon("dev"))?;
+        if let Err(error) = args.default_to("--memcached", setup::newer_memcached) {
+            eprintln!("cannot install memcached 1.6.27 or later, its scenarios will fail: {error:#}");
+        }
         args.default_to("--output", || Ok(shell::target().join("faults")))?;
         args.rest.insert(0, "run".into());
     }

@@ -4,6 +4,7 @@
 //! timeout may take effect once, at any time after its start, or never. No checker knows the faults or any figure that
 //! a node reports, so nothing excuses an anomaly.
 
+mod cache;
 mod counter;
 mod elements;
 mod lock;
@@ -15,7 +16,7 @@ mod testing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::history::{Action, Content, Event, History, Micros, Operation, Outcome, Promise, Workload};
+use crate::history::{Action, Content, Event, History, Micros, Operation, Outcome, Promise, Retention, Workload};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Anomaly {
@@ -157,7 +158,13 @@ fn check_key(history: &History, key: &str, operations: Vec<&Operation>) -> Vec<F
         is_linearizable: history.promise == Promise::Linearizable,
         is_fresh: history.promise != Promise::Convergent,
     };
+    let may_miss = history.retention == Retention::Nothing;
+    let may_lose_changes = may_miss || (history.retention == Retention::Items && !key.is_linearizable);
     let mut findings = match workload {
+        Workload::Registers | Workload::Deletes | Workload::Idle if may_miss => cache::check_register(&key),
+        Workload::Lists if may_lose_changes => cache::check_list(&key),
+        Workload::Counters | Workload::Watch if may_lose_changes => cache::check_counter(&key),
+        Workload::Watch if history.retention == Retention::Items => cache::check_cas(&key),
         Workload::Sets | Workload::Hashes | Workload::Scripts | Workload::CachedScripts | Workload::FailingScripts => {
             elements::check(&key)
         }
@@ -175,7 +182,10 @@ fn check_key(history: &History, key: &str, operations: Vec<&Operation>) -> Vec<F
     }
     if contents.iter().any(|content| *content != contents[0]) {
         let ends: Vec<_> = key.replicas.iter().map(|values| (values.len(), values.last())).collect();
-        findings.push(Finding::one(Anomaly::Differing, format!("length and last value at each replica: {ends:?}")));
+        let tokens: Vec<_> = contents.iter().filter_map(|content| content.cas_token).collect();
+        let tokens = if tokens.is_empty() { String::new() } else { format!("; cas tokens: {tokens:?}") };
+        findings
+            .push(Finding::one(Anomaly::Differing, format!("length and last value at each replica: {ends:?}{tokens}")));
     }
     findings
 }
@@ -269,6 +279,7 @@ mod tests {
     fn a_saved_history_is_loaded_whole() {
         let make = || History {
             promise: Promise::Linearizable,
+            retention: Retention::Nothing,
             events: vec![(2, Event::Crashed("node 1".into()))],
             converged_after: Some(7),
             ..history(Workload::Sets, "0-1 add:1 =; 2-4 add:2 ?; 5-6 read =1,2", "1,2|1")

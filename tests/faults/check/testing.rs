@@ -5,7 +5,7 @@
 //! values of the replicas are separated by `|`.
 
 use super::{Anomaly, check_key};
-use crate::history::{Action, Content, History, Operation, Outcome, Promise, Replica, Workload};
+use crate::history::{Action, Content, History, Operation, Outcome, Promise, Replica, Retention, Workload};
 
 const KEY: &str = "key";
 
@@ -14,9 +14,14 @@ pub type Case = (&'static str, &'static str, &'static [Anomaly], &'static [Anoma
 
 #[track_caller]
 pub fn check_cases(workload: Workload, cases: &[Case]) {
+    check_cases_with(Retention::Writes, workload, cases);
+}
+
+#[track_caller]
+pub fn check_cases_with(retention: Retention, workload: Workload, cases: &[Case]) {
     for (operations, replicas, convergent, linearizable) in cases {
         for (promise, expected) in [(Promise::Convergent, convergent), (Promise::Linearizable, linearizable)] {
-            let history = History { promise, ..history(workload, operations, replicas) };
+            let history = History { promise, retention, ..history(workload, operations, replicas) };
             assert_eq!(anomalies(&history), *expected, "{promise:?}: {operations} -> {replicas}");
         }
     }
@@ -31,7 +36,7 @@ pub fn anomalies(history: &History) -> Vec<Anomaly> {
 }
 
 pub fn history(workload: Workload, operations: &str, replicas: &str) -> History {
-    let replica = |text| Replica::from([(KEY.into(), Content { values: numbers(text), stream_ids: Vec::new() })]);
+    let replica = |text| Replica::from([(KEY.into(), Content { values: numbers(text), ..Content::default() })]);
     History {
         operations: operations.split(';').map(|text| operation(workload, text)).collect(),
         replicas: replicas.split('|').map(replica).collect(),
