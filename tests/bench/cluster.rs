@@ -1,7 +1,9 @@
 //! `bench cluster`: the cost of replicating and forwarding requests. Compares our nodes with C Dynomite nodes in the
 //! same positions, in front of the same datastores.
 
+mod init;
 mod quorum;
+mod traffic;
 
 use anyhow::{Context as _, Result, bail};
 use clap::ValueEnum;
@@ -24,6 +26,8 @@ const CLAIMS: Claims = Claims { server: 1, rate_min: Some(0.6), cpu_max: None };
 pub enum Part {
     /// The cluster that `init` writes, beside its alternatives
     Quorum,
+    /// The round trips and the bytes between the hosts of the same clusters
+    Traffic,
     Forwarded,
     Clients,
     Racks,
@@ -35,9 +39,10 @@ pub enum Part {
 
 pub fn run(args: &Args) -> Result<()> {
     machine::raise_open_files()?;
-    let parts = if args.part.is_empty() { &[Part::Quorum][..] } else { &args.part };
+    let parts = if args.part.is_empty() { &[Part::Quorum, Part::Traffic][..] } else { &args.part };
     parts.iter().try_for_each(|part| match part {
         Part::Quorum => quorum::run(args),
+        Part::Traffic => traffic::run(args),
         Part::Forwarded => forwarded(args),
         Part::Clients => cluster_clients(args),
         Part::Racks => replicated(args, "Three racks", &Shape::redis(1, 3, 1)),
@@ -247,7 +252,7 @@ fn start_nodes(
 }
 
 /// Returns one node of a cluster as the server, and moves the others to `rest`.
-fn server_at(
+pub fn server_at(
     name: &'static str,
     (mut nodes, at): (Vec<Node>, usize),
     datastores: &[Datastore],

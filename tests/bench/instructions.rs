@@ -27,8 +27,8 @@ type NewShape = fn(usize, usize, usize) -> Shape;
 const CASES: [(&str, NewShape, usize, usize, &str, &str); 6] = [
     ("GET, one node", Shape::redis, 1, 1, "dc_one", "GET"),
     ("GET, forwarded", Shape::redis, 1, 2, "dc_one", "GET"),
-    ("SET, three racks", Shape::log, 3, 1, "dc_one", "SET"),
-    ("GET at `dc_quorum`", Shape::log, 3, 1, "dc_quorum", "GET"),
+    ("the log: SET, three racks", Shape::log, 3, 1, "dc_one", "SET"),
+    ("the log: GET at `dc_quorum`", Shape::log, 3, 1, "dc_quorum", "GET"),
     ("plain replication: SET, three racks", Shape::redis, 3, 1, "dc_one", "SET"),
     ("plain replication: GET at `dc_quorum`", Shape::redis, 3, 1, "dc_quorum", "GET"),
 ];

@@ -77,10 +77,10 @@ pub struct CpuOf {
 
 impl CpuOf {
     pub fn now(server: &Server) -> CpuOf {
-        let part = |process| match name_of(process).trim() {
-            "redis-server" | "memcached" => CpuParts::DATASTORES,
-            _ if server.pid().is_none_or(|proxy| proxy == process) => CpuParts::PROXY,
-            _ => CpuParts::OTHER_NODES,
+        let part = |process| match server.pid() {
+            _ if is_datastore(process) => CpuParts::DATASTORES,
+            Some(proxy) if proxy != process => CpuParts::OTHER_NODES,
+            _ => CpuParts::PROXY,
         };
         let processes: Vec<_> = server.processes().into_iter().map(|process| (process, part(process))).collect();
         // This process is read last here and first in `since`, because looking for the others takes time itself.
@@ -106,6 +106,25 @@ fn other_threads(processes: &[(i32, usize)]) -> Vec<(i32, usize)> {
     let threads = |&(process, part): &(i32, usize)| threads_of(process).into_iter().map(move |thread| (thread, part));
     let kernel = numbers("/proc").into_iter().filter(|&thread| moves_data(thread));
     processes.iter().flat_map(threads).chain(kernel.map(|thread| (thread, CpuParts::KERNEL))).collect()
+}
+
+pub fn is_datastore(process: i32) -> bool {
+    matches!(name_of(process).trim(), "redis-server" | "memcached")
+}
+
+pub fn resident_bytes(process: i32) -> Result<u64> {
+    Ok(field_of(process, "status", "VmRSS:")? * 1024)
+}
+
+/// Returns the bytes that a process has written to disks, in whole pages.
+pub fn disk_bytes(process: i32) -> Result<u64> {
+    field_of(process, "io", "write_bytes:")
+}
+
+fn field_of(process: i32, file: &str, name: &str) -> Result<u64> {
+    let text = fs::read_to_string(format!("/proc/{process}/{file}"))?;
+    let number = text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
+    number.with_context(|| format!("/proc/{process}/{file} has no {name}"))
 }
 
 fn name_of(thread: i32) -> String {

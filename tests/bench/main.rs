@@ -17,6 +17,7 @@ mod load;
 mod local;
 mod machine;
 mod membership;
+mod memcached;
 mod network;
 mod node;
 mod outage;
@@ -65,7 +66,7 @@ pub struct Args {
     /// Only measurements whose name contains one of these texts, e.g. `--only "GET 100 B" --only memory`
     #[arg(long)]
     only: Vec<String>,
-    /// These parts of `cluster` [default: quorum]
+    /// These parts of `cluster` [default: quorum,traffic]
     #[arg(long, value_enum, value_delimiter = ',')]
     part: Vec<cluster::Part>,
     /// Number of rounds; each one measures every server once
@@ -136,6 +137,8 @@ enum Benchmark {
     Instructions,
     /// Three racks with the log, beside their alternatives; --part has other clusters
     Cluster,
+    /// Three racks of memcached with the log and with plain replication; memtier_benchmark must be on PATH
+    Memcached,
     /// The jobs of BullMQ in three racks, with the log and without it
     Bullmq,
     /// The node with and without the fast path in the kernel
@@ -183,6 +186,7 @@ fn main() -> Result<()> {
         Benchmark::Proxies => proxies::run(&args),
         Benchmark::Instructions => instructions::run(&args),
         Benchmark::Cluster => cluster::run(&args),
+        Benchmark::Memcached => memcached::run(&args),
         Benchmark::Bullmq => bullmq::run(&args),
         Benchmark::Kernel => kernel::run(&args),
         Benchmark::Local => local::run(&args),

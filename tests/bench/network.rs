@@ -20,12 +20,16 @@ use crate::{Args, node};
 /// The links between the sides.
 #[derive(Default)]
 pub struct Network {
-    one_way: Duration,
+    one_way_micros: AtomicU64,
     is_cut: AtomicBool,
     bytes: AtomicU64,
 }
 
 impl Network {
+    pub fn set_delay(&self, one_way: Duration) {
+        self.one_way_micros.store(one_way.as_micros() as u64, Ordering::Relaxed);
+    }
+
     /// While the network is cut, bytes are lost without an error.
     pub fn set_cut(&self, is_cut: bool) {
         self.is_cut.store(is_cut, Ordering::Relaxed);
@@ -48,7 +52,8 @@ impl Network {
                     break;
                 } else {
                     self.bytes.fetch_add(len as u64, Ordering::Relaxed);
-                    let _ = sender.send((Instant::now() + self.one_way, buffer[..len].to_vec()));
+                    let one_way = Duration::from_micros(self.one_way_micros.load(Ordering::Relaxed));
+                    let _ = sender.send((Instant::now() + one_way, buffer[..len].to_vec()));
                 }
             }
         });
@@ -63,9 +68,14 @@ impl Network {
     }
 
     /// Returns the place at which the other sides reach this node.
-    fn relay(self: Arc<Self>, place: &Placement) -> Result<Placement> {
-        let (host, target) = (Host::fresh(), SocketAddr::from((place.host.0, PEER_PORT)));
-        let listener = TcpListener::bind((host.0, PEER_PORT))?;
+    pub fn relay(self: Arc<Self>, place: &Placement) -> Result<Placement> {
+        Ok(Placement { host: self.relay_to(place.host.port(PEER_PORT))?, ..place.clone() })
+    }
+
+    /// Returns a host that passes the connections at the same port on to this address.
+    pub fn relay_to(self: Arc<Self>, target: SocketAddr) -> Result<Host> {
+        let host = Host::fresh();
+        let listener = TcpListener::bind((host.0, target.port()))?;
         let pass = move |caller: TcpStream| -> std::io::Result<()> {
             let callee = TcpStream::connect(target)?;
             self.clone().pass(caller.try_clone()?, callee.try_clone()?);
@@ -73,7 +83,7 @@ impl Network {
             Ok(())
         };
         thread::spawn(move || listener.incoming().flatten().for_each(|caller| _ = pass(caller)));
-        Ok(Placement { host, ..place.clone() })
+        Ok(host)
     }
 }
 
@@ -86,7 +96,8 @@ pub struct Sides {
 impl Sides {
     /// Starts the nodes with their logs on disk. Two nodes reach each other directly if `side` is the same for both.
     pub fn start(args: &Args, shape: Shape, one_way: Duration, side: fn(&Placement) -> usize) -> Result<Sides> {
-        let (directory, network) = (tempfile::tempdir()?, Arc::new(Network { one_way, ..Network::default() }));
+        let (directory, network) = (tempfile::tempdir()?, Arc::new(Network::default()));
+        network.set_delay(one_way);
         let shape = shape.line(&format!("hints_directory: {}", directory.path().display()));
         let places = cluster::places(&shape);
         let relays = places.iter().map(|place| network.clone().relay(place)).collect::<Result<Vec<_>>>()?;

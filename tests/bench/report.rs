@@ -24,6 +24,7 @@ impl Unit {
             Unit::PerSecond if value >= 1e6 => format!("{:.2}M/s", value / 1e6),
             Unit::PerSecond => format!("{:.1}k/s", value / 1e3),
             Unit::Microseconds => format!("{value:.1} µs"),
+            Unit::Bytes if value >= 1e6 => format!("{:.1} MB", value / 1e6),
             Unit::Bytes => format!("{value:.0} B"),
         }
     }

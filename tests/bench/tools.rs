@@ -68,7 +68,7 @@ pub fn run(args: &Args) -> Result<()> {
 }
 
 impl LoadTool {
-    fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             LoadTool::RedisBenchmark => "redis-benchmark",
             LoadTool::Memtier => "memtier_benchmark",
@@ -87,6 +87,11 @@ impl LoadTool {
                 requests / connections
             ),
         };
+        self.measure(program, &arguments, place, requests).map(|(turn, _)| turn)
+    }
+
+    /// Runs the tool with arguments that make it send so many requests. Returns its output, too.
+    pub fn measure(self, program: &Path, arguments: &str, place: &Server, requests: usize) -> Result<(Turn, String)> {
         let (of_children, of_servers) = (cpu_of_children()?, CpuOf::now(place));
         let output = Command::new(program).args(arguments.split(' ')).output()?;
         let mut spent = of_servers.since();
@@ -94,7 +99,7 @@ impl LoadTool {
         let text = String::from_utf8([output.stderr, output.stdout].concat())?;
         ensure!(output.status.success() && !text.contains("error response"), "{} fails: {text}", self.name());
         let rate = self.rate(&text).with_context(|| format!("{} reports no rate: {text}", self.name()))?;
-        Ok((rate, spent.per_request(requests as u64)))
+        Ok(((rate, spent.per_request(requests as u64)), text))
     }
 
     fn rate(self, output: &str) -> Option<f64> {

@@ -1,8 +1,9 @@
 //! `cargo xtask bench`: builds the daemon of the packages and the load generator, and runs the measurements.
+//! `DYNOMITE_BINARY` names a daemon that is already built.
 
 use anyhow::Result;
 
-use crate::{build, setup, shell};
+use crate::{build, setup, shell, test};
 
 #[derive(clap::Args)]
 #[command(disable_help_flag = true)]
@@ -14,10 +15,15 @@ pub struct Args {
 
 pub fn run(args: Args) -> Result<()> {
     setup::bring(setup::BENCH)?;
-    if args.rest.first().is_some_and(|word| word == "bullmq") {
-        setup::bring_clients();
+    match args.rest.first().map(String::as_str) {
+        Some("bullmq") => setup::bring_clients(),
+        Some("memcached") => _ = setup::newer_memcached()?,
+        _ => {}
     }
-    let daemon = build::daemon("packaged")?;
+    let daemon = match std::env::var_os(test::BINARY) {
+        Some(given) => std::path::absolute(given)?,
+        None => build::daemon("packaged")?,
+    };
     let mut command = shell::program(&build::program("dynomite-bench", "bench", "quick")?.to_string_lossy());
-    shell::run(command.env("DYNOMITE_BINARY", daemon).args(args.rest))
+    shell::run(command.env(test::BINARY, daemon).args(args.rest))
 }

@@ -1,30 +1,40 @@
-//! Three racks at `dc_quorum` with the log, beside a Redis with two replicas, C Dynomite and an earlier release. Each node has one
+//! Three racks with the options of `init`, beside a Redis with two replicas, C Dynomite and an earlier release. Each node has one
 //! worker, and the client asks a follower.
+
+use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result};
 use dynomite_tests::cluster::Shape;
 use dynomite_tests::{Datastore, Kind, Node, NodeOptions, until};
 
-use super::{datastores, ours, server_at, start_nodes};
+use super::{datastores, init, ours, server_at, start_nodes};
 use crate::load::{Generator, Load, Verb};
+use crate::network::at_quorum;
 use crate::places::{Server, absolute};
 use crate::report::Unit;
 use crate::suite::{self, Task};
 use crate::{Args, machine};
 
 const LOG: &str = "the log";
-const FOLLOWER: usize = 2;
+pub const FOLLOWER: usize = 2;
+pub const DC_ONE_READS: &str = "read_consistency_by_prefix: ['key:=dc_one']";
 const LARGE_BYTES: usize = 100_000;
 
-fn with_replicas() -> Result<(Server, Vec<Datastore>)> {
+/// Starts a Redis with two replicas. `route` returns the address at which they reach it.
+pub fn with_replicas(route: impl FnOnce(SocketAddr) -> Result<SocketAddr>) -> Result<(Server, Vec<Datastore>)> {
     let primary = Datastore::redis().context("redis-server is needed")?;
-    let (host, port) = (primary.address().ip().to_string(), primary.address().port().to_string());
+    let address = route(primary.address())?;
+    let (host, port) = (address.ip().to_string(), address.port().to_string());
     let replicas = (0..2).map(|_| Datastore::start_with(Kind::Redis, &["--replicaof", &host, &port]));
     let mut all: Vec<Datastore> = replicas.collect::<Option<_>>().context("redis-server is needed")?;
     primary.client().ask("CONFIG SET repl-diskless-sync-delay 0");
     until("the replicas follow", || {
         primary.client().ask("INFO replication").text().matches("state=online").count() == 2
     });
+    // A replica is online up to a second before it gets its first write.
+    let mut client = primary.client();
+    client.ask("SET warm up");
+    until("the replicas get writes", || client.ask("WAIT 2 100").integer() == Some(2));
     let mut server = Server::direct(&primary);
     all.push(primary);
     server.name = "Redis with two replicas";
@@ -32,41 +42,38 @@ fn with_replicas() -> Result<(Server, Vec<Datastore>)> {
 }
 
 pub fn run(args: &Args) -> Result<()> {
-    let (direct, (replicated, _processes)) = (Datastore::redis().context("redis-server is needed")?, with_replicas()?);
+    let directories = [tempfile::tempdir()?, tempfile::tempdir()?];
+    let (direct, (replicated, _processes)) =
+        (Datastore::redis().context("redis-server is needed")?, with_replicas(Ok)?);
     let (mut places, mut rest, mut kept) = (vec![Server::direct(&direct), replicated], Vec::new(), Vec::new());
-    let shape = Shape::redis(1, 3, 1).line("read_consistency: dc_quorum").line("write_consistency: dc_quorum");
-    let mut start = |name, lines: &[&str], adjust: &dyn Fn(NodeOptions) -> NodeOptions| -> Result<[i32; 2]> {
+    let plain = at_quorum(Shape::redis(1, 3, 1));
+    let mut start = |name, shape: Shape, adjust: &dyn Fn(NodeOptions) -> NodeOptions| -> Result<[i32; 2]> {
         let datastores = datastores(3).context("redis-server is needed")?;
-        let shape = lines.iter().fold(shape.clone(), |shape, line| shape.line(line));
         let nodes = start_nodes(&shape, &datastores, |_, settings| adjust(settings));
-        if lines.contains(&"replication: log") {
-            let leads = |node: &Node| node.get("/v1/leadership").contains("\"shards_led\":1");
-            until("the first node leads", || leads(&nodes[0]));
-        }
+        until_first_leads(&nodes);
         let first = [nodes[0].process().pid(), datastores[0].process().pid()];
         places.push(server_at(name, (nodes, FOLLOWER), &datastores, &mut rest));
         kept.push(datastores);
         Ok(first)
     };
     if let Some(program) = &args.c_dynomite {
-        start("C Dynomite", &[], &|settings| settings.of_c(absolute(program)))?;
+        start("C Dynomite", plain.clone(), &|settings| settings.of_c(absolute(program)))?;
     }
     match &args.release {
-        Some(program) => start("the release", &["workers: 1"], &|settings| NodeOptions {
+        Some(program) => start("the release", plain.line("workers: 1"), &|settings| NodeOptions {
             program: absolute(program),
             has_default_replication: true,
             ..settings
         })?,
-        None => start("plain replication", &["workers: 1", "replication: plain"], &|settings| {
+        None => start("plain replication", plain.line("workers: 1").line("replication: plain"), &|settings| {
             with_one_worker(args, settings)
         })?,
     };
-    let directories = [tempfile::tempdir()?, tempfile::tempdir()?];
-    let [of_log, of_cache] = [0, 1].map(|at| format!("hints_directory: {}", directories[at].path().display()));
-    let lines = ["workers: 1", "replication: log"];
-    let leader = start(LOG, &[&lines[..], &[&of_log]].concat(), &|settings| with_one_worker(args, settings))?;
-    let cache = [&of_cache[..], "read_consistency_by_prefix: ['key:=dc_one']", "kernel: {mode: auto}"];
-    start("the log, `dc_one` reads", &[&lines[..], &cache].concat(), &|settings| with_one_worker(args, settings))?;
+    let of_init = |at: usize| -> Result<Shape> {
+        Ok(Shape { lines: init::options(args, directories[at].path())?, ..Shape::redis(1, 3, 1) }.line("workers: 1"))
+    };
+    let leader = start(LOG, of_init(0)?, &|settings| with_one_worker(args, settings))?;
+    start("the log, `dc_one` reads", of_init(1)?.line(DC_ONE_READS), &|settings| with_one_worker(args, settings))?;
 
     let load = |verb, connections, pipeline| Load::new(verb, 100, connections, pipeline);
     places.iter().try_for_each(|place| load(Verb::Get, 1, 1).fill(place.address))?;
@@ -77,7 +84,34 @@ pub fn run(args: &Args) -> Result<()> {
     let rate = suite::pace(load(Verb::Get, 4, 1), &places[0])? / 2.0;
     tasks.extend([Verb::Get, Verb::Set].map(|verb| Task::percentiles(load(verb, 4, 1), rate)));
     tasks.extend([0, 1].map(|at| thread_time(load(Verb::Set, 50, 1), leader[at], at == 0)));
+    tasks.extend([disk_bytes(load(Verb::Set, 50, 1)), memory("nodes", false), memory("datastores", true)]);
     suite::run(args, "Three racks, dc_quorum, a client at a follower", &places, tasks)
+}
+
+/// Waits for the leader, if the nodes have the log.
+pub fn until_first_leads(nodes: &[Node]) {
+    if nodes[0].settings.lines.iter().any(|line| line == "replication: log") {
+        until("the first node leads", || nodes[0].get("/v1/leadership").contains("\"shards_led\":1"));
+    }
+}
+
+fn memory(name: &str, of_datastores: bool) -> Task {
+    let measure = move |place: &Server, _| {
+        let processes = place.processes().into_iter().filter(|pid| machine::is_datastore(*pid) == of_datastores);
+        let bytes = processes.map(machine::resident_bytes).sum::<Result<u64>>()?;
+        Ok((bytes > 0).then_some(bytes as f64))
+    };
+    Task::new(format!("memory of all {name} after the loads"), Unit::Bytes, measure).once()
+}
+
+fn disk_bytes(load: Load) -> Task {
+    let measure = move |place: &Server, time| {
+        let written = || place.processes().into_iter().map(machine::disk_bytes).sum::<Result<u64>>();
+        let before = written()?;
+        let done = Generator::connect(load, place)?.run(4 * time)?;
+        Ok(Some((written()? - before) as f64 / done.requests as f64).filter(|bytes| *bytes > 0.0))
+    };
+    Task::new(format!("{}, bytes to all disks per request", load.name()), Unit::Bytes, measure).once()
 }
 
 fn with_one_worker(args: &Args, settings: NodeOptions) -> NodeOptions {
