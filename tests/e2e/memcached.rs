@@ -1,6 +1,7 @@
 //! A node in front of memcached: no client gets the value of another key, whatever another client sends.
 
 mod healing;
+mod libraries;
 mod races;
 mod strict;
 
