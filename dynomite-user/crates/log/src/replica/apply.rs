@@ -147,7 +147,7 @@ impl Replica {
                         // The effect may have met a value that the rebuild has not replaced yet.
                         self.dirty.mark_for_rebuild(&key, cx.now);
                     } else if dropped == Dropped::Unknown {
-                        self.on_unmerged(key.clone(), entry, flight, cx);
+                        self.on_unmerged(key.clone(), kind, entry, flight, cx);
                     }
                     if dropped == Dropped::Unknown && meets_unlogged && kind == Kind::Overwrite {
                         // The datastore has lost its own writes of the key now, and perhaps later ones that its source has.

@@ -159,7 +159,7 @@ impl Replica {
         let is_new = is_near && page.stream != stream;
         for (is_wanted, key, theirs) in page.keys.into_iter().filter(|(_, key, _)| cx.view.holds(key)) {
             let is_decided = theirs.writers.get(stream) > self.store.logged().get(stream) || is_new;
-            let staleness = match self.judge_key(&key, &theirs, is_wanted, &page.applied) {
+            let staleness = match self.judge_key(&key, &theirs, is_wanted, &page.applied, cx) {
                 Some(Staleness::Behind) if is_decided => Some(Staleness::Decided),
                 Some(Staleness::Behind) if theirs.is_awaited() => Some(Staleness::Awaited),
                 other => other,
@@ -179,14 +179,23 @@ impl Replica {
 
     /// Compares the writes of a key that the source has reduced with this replica's. `applied` are the source's entries, and
     /// `is_wanted` says that it waits for a copy of the key itself. `None`: the key is right here.
-    fn judge_key(&mut self, key: &Bytes, theirs: &Written, is_wanted: bool, applied: &Vector) -> Option<Staleness> {
+    fn judge_key(
+        &mut self,
+        key: &Bytes,
+        theirs: &Written,
+        is_wanted: bool,
+        applied: &Vector,
+        view: &View,
+    ) -> Option<Staleness> {
         if self.store.logged().includes(&theirs.writers)
             || theirs.last.0 > 0 && self.reduced.is_flushed(key, theirs.last)
         {
             return None;
         }
         let own = self.reduced.get(key).filter(|_| self.dirty.stale().get(key) <= Some(Staleness::Prevails));
-        let Some(own) = own.filter(|own| own.rank() >= theirs.rank() && (is_wanted || !applied.includes(&own.writers)))
+        // In a cache a later deadline must not keep an item that the other side has replaced.
+        let rank = |one: &Written| (view.settings.has_memcached().then_some(one.overwritten), one.rank());
+        let Some(own) = own.filter(|own| rank(own) >= rank(theirs) && (is_wanted || !applied.includes(&own.writers)))
         else {
             return Some(Staleness::Behind);
         };

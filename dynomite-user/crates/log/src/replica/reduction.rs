@@ -17,7 +17,7 @@ use super::Replica;
 use super::flight::Flight;
 use super::steps::Step;
 use crate::context::Context;
-use crate::effect::Effect;
+use crate::effect::{Effect, Kind};
 use crate::entry::Entry;
 use crate::history::Offer;
 use crate::message::{Content, Image, Trouble};
@@ -246,8 +246,10 @@ impl Replica {
     }
 
     /// The datastore gets this entry's write on top of forgotten ones. A replica that has kept its keys has the right value.
-    pub(super) fn on_unmerged(&mut self, key: Bytes, entry: &Entry, flight: &mut Flight, cx: &mut Context) {
+    pub(super) fn on_unmerged(&mut self, key: Bytes, kind: Kind, entry: &Entry, flight: &mut Flight, cx: &mut Context) {
         match self.has_forgotten_keys() {
+            // A deadline does not make the item of a cache any newer.
+            true if kind == Kind::Deadline && cx.settings.has_memcached() => self.mark_as_ahead(&key, entry, cx),
             true => self.mark_with_stamp(&key, entry, entry.micros, cx),
             false => flight.steps.push(Step::Raise(key, Trouble::Lacks)),
         }

@@ -121,11 +121,20 @@ impl Replica {
             Verdict::Included | Verdict::LosesLastEntry => None,
             Verdict::Mergeable(unlogged) => Some(unlogged),
             Verdict::Ahead => {
-                self.go_on_seeking(true, cx);
-                // A replica that has just returned may have the entries as proposals, which its election commits.
-                if self.is_furthest_ahead(cx) && self.go_on_as_best(best_since, cx) >= SUPPLY_TIME && !self.is_busy() {
+                if self.is_due_to_prevail(best_since, cx) {
                     tracing::warn!("this datastore has writes that no other replica has, so they are rebuilt from it");
                     self.become_source(Vector::default(), Vec::new(), cx);
+                }
+                return;
+            }
+            Verdict::Diverged(_) if cx.settings.has_memcached() => {
+                if self.is_due_to_prevail(best_since, cx) {
+                    tracing::warn!(
+                        "the writes of this memcached and of the others cannot be merged, so a shard is emptied"
+                    );
+                    self.forget_stale_keys();
+                    self.become_source(self.store.logged().clone(), Vec::new(), cx);
+                    self.flush_in_doubt(cx);
                 }
                 return;
             }
@@ -139,6 +148,13 @@ impl Replica {
         if loses_entry && self.phase.is_rebuilding() {
             self.report_loss(1, "only this datastore had them, and it has missed more than the other logs hold", cx);
         }
+    }
+
+    /// The datastore has writes that no log has. Returns true if it must become the source now.
+    fn is_due_to_prevail(&mut self, best_since: Moment, view: &View) -> bool {
+        self.go_on_seeking(true, view);
+        // A replica that has just returned may have the entries as proposals, which its election commits.
+        self.is_furthest_ahead(view) && self.go_on_as_best(best_since, view) >= SUPPLY_TIME && !self.is_busy()
     }
 
     /// Returns true if a key that the source lacks may be from before the change to the log, and may not be compared yet. It cannot
@@ -190,6 +206,7 @@ impl Replica {
         let is_sound = uncommitted != Uncommitted::MayBeVoid && !marker.author.is_some_and(|one| one.has_wrong_keys);
         let has_gap = !history::includes(&own, self.store.floor());
         match () {
+            () if view.settings.has_memcached() && self.is_of_another_cluster(marker, view) => Verdict::Included,
             () if self.is_of_another_cluster(marker, view) => Verdict::Diverged(marker.reached()),
             // A process sends an entry before it replies, so this one was lost with its process before any client learned of it,
             // unless the node was cut off.
