@@ -1,5 +1,6 @@
 //! The faults, and what each one does to the world.
 
+use dynomite_log::memcached::POSITIONS;
 use dynomite_log::{Version, Writer};
 
 use crate::datastore::{Datastore, OWN_DATABASE};
@@ -25,6 +26,8 @@ pub enum Fault {
     /// The clock is minutes or a year ahead or behind, until `Start`.
     ClockJump,
     Kill,
+    /// All nodes are killed together.
+    KillAll,
     Stop,
     Start,
     DatastoreDown,
@@ -33,7 +36,7 @@ pub enum Fault {
     DiskFull,
     /// The datastore takes milliseconds for each command.
     SlowDatastore,
-    /// Another client flushes the database of the marker, in one datastore or in all.
+    /// Another client flushes the database of the marker, in one datastore or in all. memcached evicts the markers.
     FlushMarker,
     Join,
     /// A node joins in every rack at once, all with the same tokens.
@@ -55,7 +58,7 @@ pub enum Fault {
     /// The host gets back an earlier state. A node that restarts for it may be cut off.
     #[value(skip)]
     Restore(Restored),
-    /// Another client flushes the keys of a datastore, and leaves its marker.
+    /// Another client flushes the keys of a datastore, and leaves its marker unless that is an item of memcached.
     FlushKeys,
 }
 
@@ -152,6 +155,7 @@ pub fn inject(fault: Fault, at: usize, world: &mut World) {
         Fault::Skew => world.nodes[at].skew += world.random.i64(0..400),
         Fault::ClockJump => world.nodes[at].jump = [-YEAR, -90_000, 90_000, YEAR][world.random.usize(..4)],
         Fault::Kill => world.kill(at, true),
+        Fault::KillAll => (0..count).for_each(|at| world.kill(at, true)),
         Fault::Stop => world.nodes[at].is_stopping = true,
         Fault::StopWithoutFiles => (world.nodes[at].is_stopping, world.nodes[at].forgets) = (true, true),
         Fault::Start => {
@@ -177,8 +181,12 @@ pub fn inject(fault: Fault, at: usize, world: &mut World) {
         Fault::SlowDatastore => world.nodes[at].slowness.micros_per_command += LAGGING * world.random.u64(1..40),
         Fault::FlushMarker => {
             let nodes = if world.random.bool() { at..at + 1 } else { 0..count };
-            nodes.for_each(|at| world.flush_datastore(at, Some(OWN_DATABASE)));
+            nodes.for_each(|at| match &mut world.nodes[at].memcached {
+                Some(memcached) => _ = memcached.evict(POSITIONS),
+                None => world.flush_datastore(at, Some(OWN_DATABASE)),
+            });
         }
+        Fault::FlushKeys if world.nodes[at].memcached.is_some() => _ = world.memcached(at).flush(),
         Fault::FlushKeys => (0..OWN_DATABASE).for_each(|database| world.flush_datastore(at, Some(database))),
         Fault::Restore(part) => {
             let snapshot = world.nodes[at].place.snapshot.clone().expect("each episode takes snapshots");
@@ -210,6 +218,7 @@ pub fn inject(fault: Fault, at: usize, world: &mut World) {
             // The datastore may be on another host.
             let is_kept = matches!(fault, Fault::PowerFailure | Fault::DiskLost) && world.random.u8(..3) == 0;
             let node = &mut world.nodes[at];
+            node.memcached.iter_mut().filter(|_| !is_kept).for_each(|memcached| memcached.restart(&mut world.random));
             match node.saves.pop_back().filter(|_| matches!(fault, Fault::DatastoreRollback | Fault::PowerFailure)) {
                 _ if is_kept => {}
                 Some(saved) => node.datastore = saved,

@@ -4,6 +4,7 @@
 //! all replicas, and a later one perhaps only those that its level asks for.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use crate::model::{Level, Request};
 use crate::world::World;
@@ -87,8 +88,22 @@ impl Losses {
         self.episodes.last().map_or(0, Episode::racks)
     }
 
+    pub fn racks_of(&self, datacenter: u32) -> usize {
+        self.racks.iter().filter(|one| **one == datacenter).count()
+    }
+
+    /// Returns the most racks of a datacenter with such a loss in one episode, among the episodes that concern this period.
+    pub fn most_racks(&self, datacenter: u32, period: RangeInclusive<u64>, is_meant: fn(Lost) -> bool) -> usize {
+        let racks = |episode: &Episode| {
+            let near = || episode.losses.iter().filter(|loss| loss.datacenter == datacenter && is_meant(loss.lost));
+            let is_concerned = episode.settled <= *period.end() && near().any(|loss| loss.at >= *period.start());
+            is_concerned.then(|| near().map(|loss| loss.rack).collect::<BTreeSet<_>>().len())
+        };
+        self.episodes.iter().filter_map(racks).max().unwrap_or(0)
+    }
+
     pub fn is_only_rack(&self, rack: usize) -> bool {
-        self.racks.iter().filter(|datacenter| **datacenter == self.racks[rack]).count() == 1
+        self.racks_of(self.racks[rack]) == 1
     }
 
     pub fn excuses(&self, request: &Request) -> bool {
@@ -98,7 +113,7 @@ impl Losses {
 
     /// Returns true if a majority of the request's datacenter has lost its logs before all replicas had the request.
     pub fn includes_logs_of(&self, request: &Request) -> bool {
-        let racks = self.racks.iter().filter(|datacenter| **datacenter == request.datacenter).count();
+        let racks = self.racks_of(request.datacenter);
         self.episodes.iter().filter(|episode| request.ended() >= episode.settled).any(|episode| {
             let is_near = |loss: &&Loss| loss.datacenter == request.datacenter && loss.lost.log;
             let near = || episode.losses.iter().filter(is_near);
@@ -116,7 +131,7 @@ impl Losses {
         }
         // A datastore that loses its data gets them back from its log and one complete replica.
         let may_lose = |loss: &Loss| loss.at >= request.began && (loss.lost.log || all_racks > 1);
-        let racks = self.racks.iter().filter(|datacenter| **datacenter == request.datacenter).count();
+        let racks = self.racks_of(request.datacenter);
         let is_majority = 2 * near().map(|loss| loss.rack).collect::<BTreeSet<_>>().len() > racks;
         // A quorum write survives the loss of all its logs, because the leader's datastore has it.
         request.ended() >= episode.settled

@@ -6,6 +6,7 @@
 //! | `features`, `schedule`, `faults` | what a seed plays |
 //! | `workload`, `clients` | the requests |
 //! | `model`, `losses`, `progress`, `verdict` | the right values, and the errors that have a cause |
+//! | `memcached`, `cache` | the datastore, the clients and the checks of `--memcached` |
 //! | `known` | the faults of the log that seeds are known to show |
 //!
 //! Each rule in `PLANTED` is left out once, and a seed that passes with the rule must then fail. The rules that it lacks have scripted
@@ -13,6 +14,7 @@
 
 #[cfg(test)]
 mod bandwidth;
+mod cache;
 mod clients;
 #[cfg(test)]
 mod clocks;
@@ -46,6 +48,7 @@ mod lacking;
 #[cfg(test)]
 mod lives;
 mod losses;
+mod memcached;
 mod model;
 mod network;
 #[cfg(test)]
@@ -114,12 +117,14 @@ use faults::Fault::{
 };
 use features::{Feature, Features};
 use known::{KNOWN, Known};
-use schedule::{FIRST_WITH_CHANGES, Focus, WIDE, WITH_DATABASES};
+use schedule::{FIRST_WITH_CHANGES, Focus, WIDE, WITH_DATABASES, WITH_MEMCACHED};
 use verdict::{Counts, Kind, Verdict};
 
-/// Each rule with a part of the message that its absence must cause, the faults that show it soonest, and the seed at
+/// A rule with a part of the message that its absence must cause, the faults that show it soonest, and the seed at
 /// which the search begins.
-const PLANTED: &[(Rule, &str, &[Fault], u64)] = &[
+type Planted = (Rule, &'static str, &'static [Fault], u64);
+
+const PLANTED: &[Planted] = &[
     (Rule::Marker, "differs", &[DatastoreRollback], 7),
     (Rule::Causal, "exists twice", &[OneWay, Cut], 245),
     (Rule::Clock, "differs", &[Skew], 109),
@@ -137,6 +142,13 @@ const PLANTED: &[(Rule, &str, &[Fault], u64)] = &[
     (Rule::Admission, "the sum of Count", &[Isolate, Amnesia], 175),
     (Rule::Watch, "both committed", &[Reconnect], 1),
     (Rule::Inherited, "does not own", &[Join, Move], FIRST_WITH_CHANGES),
+];
+
+/// The same for memcached. `cache/cases.rs` leaves out further rules.
+const PLANTED_IN_CACHE: &[Planted] = &[
+    (Rule::LostReply, "the racks differ", &[Fault::Kill], WITH_MEMCACHED + 12),
+    (Rule::Skip, "an old value", &[CutDatacenter], WITH_MEMCACHED + 2),
+    (Rule::Majority, "every order", &[Isolate], WITH_MEMCACHED + 10),
 ];
 
 /// The same for wide seeds without any feature, in which the model must reject a final value by itself.
@@ -172,6 +184,9 @@ struct Args {
     /// Play the seeds in which clients use several databases, and flush some of them
     #[arg(long)]
     databases: bool,
+    /// Play the seeds in which the datastore is memcached
+    #[arg(long, conflicts_with_all = ["databases", "narrow", "known"])]
+    memcached: bool,
     /// Play the seeds that have only fixed keys, and in which one host at a time loses state
     #[arg(long)]
     narrow: bool,
@@ -255,8 +270,8 @@ fn main() -> ExitCode {
     let (count, failures) = match &args.rule {
         Some(rule) if args.planted => (args.seeds, play_without(rule, &args)),
         None if args.planted => {
-            let count = (PLANTED.len() + PLANTED_VALUES.len()) as u64;
-            (count, count_failures(0..count, |row| is_noticed(row as usize, &args)))
+            let rows = args.planted_rules();
+            (rows.len() as u64, count_failures(0..rows.len() as u64, |row| is_noticed(rows[row as usize], &args)))
         }
         _ if args.known => {
             (KNOWN.len() as u64, count_failures(0..KNOWN.len() as u64, |row| still_fails(&KNOWN[row as usize])))
@@ -268,8 +283,19 @@ fn main() -> ExitCode {
 }
 
 impl Args {
+    fn planted_rules(&self) -> Vec<Planted> {
+        let values =
+            PLANTED_VALUES.iter().map(|&(rule, faults, first)| (rule, Kind::Value.text(), faults, WIDE | first));
+        if self.memcached { PLANTED_IN_CACHE.into() } else { PLANTED.iter().copied().chain(values).collect() }
+    }
+
     fn seeds(&self, is_wide: bool) -> std::ops::Range<u64> {
-        let bits = [(self.changes, FIRST_WITH_CHANGES), (self.databases, WITH_DATABASES), (is_wide, WIDE)];
+        let bits = [
+            (self.changes, FIRST_WITH_CHANGES),
+            (self.databases, WITH_DATABASES),
+            (is_wide && !self.memcached, WIDE),
+            (self.memcached, WITH_MEMCACHED),
+        ];
         // `--from` also takes the whole number that a failure has printed.
         let first = bits.into_iter().filter(|(is_set, _)| *is_set).fold(self.from, |seed, (_, bit)| seed | bit);
         first..first + self.seeds
@@ -291,6 +317,9 @@ fn play_seeds(args: &Args) -> (u64, u64) {
     let failures = count_failures(args.seeds(!args.narrow), passes);
     let (counts, known) = totals.into_inner().expect("no holder panics");
     println!("{counts}");
+    if args.memcached {
+        return (args.seeds, failures);
+    }
     KNOWN.iter().zip(&known).for_each(|(row, seeds)| println!("known fault in {seeds} seeds: {}", row.name));
     let is_thorough =
         args.seeds >= SEEDS_FOR_KNOWN && !args.narrow && args.features.is_none() && args.faults.is_empty();
@@ -311,12 +340,8 @@ fn still_fails(row: &Known) -> bool {
     found.is_some()
 }
 
-/// Looks for a seed that fails only without the rule of this row. The rows of `PLANTED_VALUES` follow those of `PLANTED`.
-fn is_noticed(row: usize, args: &Args) -> bool {
-    let (rule, message, faults, first) = PLANTED.get(row).copied().unwrap_or_else(|| {
-        let (rule, faults, first) = PLANTED_VALUES[row - PLANTED.len()];
-        (rule, Kind::Value.text(), faults, WIDE | first)
-    });
+/// Looks for a seed that fails only without the rule.
+fn is_noticed((rule, message, faults, first): Planted, args: &Args) -> bool {
     let fails = |seed: u64| Some((seed, run(seed, faults, Some(rule)).err().filter(|why| why.contains(message))?));
     let mut failures = (args.from + first..).take(args.seeds as usize).filter_map(fails);
     let found = failures.find(|(seed, _)| run(*seed, faults, None).is_ok());
@@ -332,14 +357,13 @@ fn is_noticed(row: usize, args: &Args) -> bool {
 
 /// Returns the number of seeds that fail without a rule.
 fn play_without(name: &str, args: &Args) -> u64 {
-    let rows = PLANTED.iter().map(|(rule, _, faults, _)| (rule, faults));
-    let mut rows = rows.chain(PLANTED_VALUES.iter().map(|(rule, faults, _)| (rule, faults)));
-    let Some((rule, faults)) = rows.find(|(rule, _)| format!("{rule:?}") == name) else {
+    let Some((rule, _, faults, _)) = args.planted_rules().into_iter().find(|(rule, ..)| format!("{rule:?}") == name)
+    else {
         println!("no planted rule has the name {name}");
         return args.seeds;
     };
     count_failures(args.seeds(!args.narrow), |seed| {
-        let result = run(seed, faults, Some(*rule));
+        let result = run(seed, faults, Some(rule));
         result.inspect_err(|why| println!("seed {seed}: {}", why.lines().next().unwrap_or_default())).is_ok()
     })
 }

@@ -5,13 +5,14 @@
 
 use dynomite_tests::resp::words;
 
+use crate::cache;
 use crate::clients::Clients;
 use crate::datastore::{OWN_DATABASE, Policy};
 use crate::faults::{CHANGES, FAULTS, Fault, inject, outvotes_clock};
 use crate::features::{Feature, Features};
 use crate::host::Restored;
 use crate::losses::{Losses, Lost};
-use crate::progress::Timeline;
+use crate::progress::{Attempt, Timeline};
 use crate::ring::{Place, random_tokens};
 use crate::verdict::{self, Kind, Verdict};
 use crate::workload::{FIRST_CLIENT, Workload};
@@ -22,6 +23,7 @@ pub const FIRST_WITH_CHANGES: u64 = 1 << 32;
 /// In seeds with this bit the clients use several databases.
 pub const WITH_DATABASES: u64 = 1 << 40;
 pub const WIDE: u64 = 1 << 41;
+pub const WITH_MEMCACHED: u64 = 1 << 42;
 
 const SHAPES: &[&[usize]] = &[&[3], &[3], &[3], &[5], &[2], &[3, 1], &[2, 2], &[3, 3], &[1, 1, 1]];
 /// After the faults all replicas must be ready within this time, and after the last write equal within that one.
@@ -79,10 +81,13 @@ pub struct Run {
     pub features: Features,
     pub clients: Option<Clients>,
     pub workload: Option<Workload>,
+    pub cache: Option<cache::Clients>,
     pub timeline: Timeline,
     pub losses: Losses,
     pub injected: Vec<Injected>,
     evicting_rack: Option<usize>,
+    /// Most faults wait for a write in progress.
+    aims_at_calls: bool,
     /// For the choices that only wide seeds make. Narrow seeds depend on each number that they draw from the world.
     random: fastrand::Rng,
 }
@@ -121,18 +126,21 @@ fn random_rack(random: &mut fastrand::Rng) -> Vec<Vec<u32>> {
 
 pub fn play(seed: u64, focus: Focus<'_>) -> Verdict {
     let (mut random, mut wide_random) = (fastrand::Rng::with_seed(seed), fastrand::Rng::with_seed(!seed));
-    let (is_wide, has_databases) = (seed & WIDE != 0, seed & WITH_DATABASES != 0);
+    let is_cache = seed & WITH_MEMCACHED != 0;
+    let (is_wide, has_databases) = (seed & WIDE != 0 && !is_cache, seed & WITH_DATABASES != 0);
     let features = match is_wide {
         true => focus.features.unwrap_or(Features::random(&mut wide_random)),
+        false if is_cache => focus.features.unwrap_or(cache::random_features(&mut wide_random)),
         false => Features::of(&[Feature::FixedKeys]),
     };
     let racks = SHAPES[random.usize(..SHAPES.len())];
     let mut kinds: Vec<Fault> = (0..random.usize(2..7)).map(|_| FAULTS[random.usize(..FAULTS.len())]).collect();
-    let has_changes = seed & !(WITH_DATABASES | WIDE) >= FIRST_WITH_CHANGES;
+    let has_changes = seed & !(WITH_DATABASES | WIDE | WITH_MEMCACHED) >= FIRST_WITH_CHANGES;
     if has_changes {
         kinds.extend((0..random.usize(2..8)).map(|_| CHANGES[random.usize(..CHANGES.len())]));
     }
     kinds.extend(FEATURE_FAULTS.iter().filter(|(feature, _)| features.has(*feature)).flat_map(|(_, faults)| *faults));
+    kinds.extend(is_cache.then(|| cache::FAULTS[random.usize(..cache::FAULTS.len())]));
     if !focus.faults.is_empty() {
         kinds = focus.faults.to_vec();
     }
@@ -143,16 +151,19 @@ pub fn play(seed: u64, focus: Focus<'_>) -> Verdict {
     let mut run = Run {
         clients: features.has(Feature::FixedKeys).then(|| Clients::new(&mut world, has_databases)),
         workload: is_wide.then(|| Workload::new(&world, wide_random.fork(), features, has_databases)),
+        cache: is_cache.then(|| cache::equip(&mut world, wide_random.fork(), features)),
         timeline: Timeline::new(&world),
         losses: Losses::new(racks),
         injected: Vec::new(),
         evicting_rack: None,
+        aims_at_calls: is_cache && seed % 4 < 2,
         random: wide_random,
         features,
         world,
     };
     run.equip();
     let mut verdict = match run.play(&kinds) {
+        Ok(()) if is_cache => cache::judge(&mut run),
         Ok(()) => verdict::judge(&mut run),
         Err((kind, text)) => Verdict::of_abort(kind, text, &run),
     };
@@ -228,7 +239,10 @@ impl Run {
             if self.run_until(OPERATOR_PERIOD, |run| run.world.is_settled(false) && is_done(run))? {
                 return Ok(true);
             }
-            self.give_up_diverged()?;
+            // A cache must recover without an operator.
+            if self.cache.is_none() {
+                self.give_up_diverged()?;
+            }
         }
         Ok(false)
     }
@@ -280,6 +294,9 @@ impl Run {
             let members = world.members();
             let at = world.leader().filter(|_| world.random.bool()).unwrap_or(members[at % members.len()]);
             let at = if fault.loses_state() { lossy[self.random.usize(..lossy.len())] } else { at };
+            if self.aims_at_calls && self.random.u8(..3) > 0 {
+                self.await_call(at)?;
+            }
             self.inject(fault, at, settled);
             let time = self.world.random.u64(1..pause);
             self.run(time)?;
@@ -287,7 +304,20 @@ impl Run {
         self.recover(settled)
     }
 
+    /// Runs until a node's memcached is in the middle of a write, which a random moment would rarely meet.
+    fn await_call(&mut self, at: usize) -> Result<(), Abort> {
+        let limit = self.world.now + 200;
+        while self.world.now < limit && !self.world.has_pending_call(at) {
+            self.run(1)?;
+        }
+        let time = self.random.u64(..3);
+        self.run(time)
+    }
+
     fn inject(&mut self, fault: Fault, at: usize, settled: u64) {
+        if fault == Fault::KillAll && self.features.has(Feature::NoDirectory) {
+            return self.world.members().into_iter().for_each(|at| self.inject(Fault::Kill, at, settled));
+        }
         let world = &mut self.world;
         let Place { datacenter, rack, .. } = world.nodes[at].place;
         let has_one_rack =
@@ -308,7 +338,9 @@ impl Run {
         match fault {
             Fault::LostConnection | Fault::ClockJump | Fault::DiskFull => self.timeline.strike(at),
             Fault::Start if world.nodes[at].jump != 0 => self.timeline.on_loss(at),
-            Fault::FlushMarker => (0..world.nodes.len()).for_each(|at| self.timeline.on_loss(at)),
+            Fault::FlushMarker if self.cache.is_none() => {
+                (0..world.nodes.len()).for_each(|at| self.timeline.on_loss(at))
+            }
             _ => {}
         }
         if fault.changes_ring() {
@@ -385,13 +417,21 @@ impl Run {
         self.features.has(Feature::Overflow) && writers.any(|writer| writer.status().loss.entries > 0)
     }
 
+    /// Returns true if a reply has succeeded in time, or the schedule explains why it has not.
+    pub fn explains(&self, attempt: &Attempt, may_await_copy: bool) -> bool {
+        self.timeline.explains(attempt, may_await_copy)
+            || self.features.has(Feature::Overflow) && self.timeline.may_have_full_log(attempt)
+    }
+
     fn stop_clients(&mut self) {
+        self.cache.iter_mut().for_each(|clients| clients.is_stopped = true);
         self.clients.iter_mut().for_each(|clients| clients.is_stopped = true);
         self.workload.iter_mut().for_each(|workload| workload.is_stopped = true);
     }
 
     fn unanswered(&self) -> Vec<String> {
         let pending = self.workload.iter().flat_map(Workload::pending).map(ToString::to_string);
+        let pending = pending.chain(self.cache.iter().flat_map(cache::Clients::unanswered));
         self.clients.iter().flat_map(Clients::unanswered).chain(pending).collect()
     }
 
@@ -407,6 +447,7 @@ impl Run {
                 workload.evict(rack, &mut self.world);
             }
         }
+        self.step_cache()?;
         match &mut self.clients {
             Some(clients) => clients.step(&mut self.world)?,
             None => self.world.deaths.clear(),

@@ -6,7 +6,6 @@ use std::fmt;
 use crate::cost;
 use crate::datastore::texts;
 use crate::faults::Fault;
-use crate::features::Feature;
 use crate::host::Restored;
 use crate::known::{self, Evidence, KNOWN, Known};
 use crate::model::{self, Level, Outcome, Request, Rules, Type, has_short_deadline};
@@ -41,11 +40,11 @@ struct Finding {
 /// How much a run has checked, and how much it has had to excuse.
 #[derive(Default)]
 pub struct Counts {
-    requests: usize,
-    errors: usize,
-    keys: usize,
-    writes: usize,
-    writes_excused: usize,
+    pub requests: usize,
+    pub errors: usize,
+    pub keys: usize,
+    pub writes: usize,
+    pub writes_excused: usize,
 }
 
 #[derive(Default)]
@@ -117,6 +116,11 @@ impl Verdict {
 
     fn add(&mut self, kind: Kind, text: String, evidence: &Evidence<'_>) {
         self.findings.push(Finding { kind, text, known: known::find(kind, evidence) });
+    }
+
+    /// Adds a finding that no known fault can explain.
+    pub fn add_unknown(&mut self, kind: Kind, text: String) {
+        self.findings.push(Finding { kind, text, known: None });
     }
 
     /// Describes the first finding of each known fault.
@@ -197,8 +201,7 @@ fn judge_attempt(attempt: &Attempt, run: &Run, verdict: &mut Verdict) {
     verdict.counts.requests += 1;
     verdict.counts.errors += usize::from(attempt.error.is_some());
     let key = run.workload.as_ref().zip(attempt.key).map(|(workload, key)| &workload.keys[key]);
-    let may_be_full = || run.features.has(Feature::Overflow) && run.timeline.may_have_full_log(attempt);
-    if !run.timeline.explains(attempt, key.is_some_and(|key| may_be_extended_late(&key.history))) && !may_be_full() {
+    if !run.explains(attempt, key.is_some_and(|key| may_be_extended_late(&key.history))) {
         let Attempt { node, level, began, ended, .. } = attempt;
         let request = key.and_then(|key| key.history.iter().find(|one| one.began == *began && one.node == *node));
         let text = format!(

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use dynomite_base::{Address, Moment};
 use dynomite_log::call::{Caller, Outcome, Submission};
+use dynomite_protocol::Protocol;
 use dynomite_proxy::connection::memory::{InMemory, Input, StreamId, StreamOutput};
 use dynomite_proxy::connection::worker::Worker as RealWorker;
 use dynomite_proxy::coordinator::Requester;
@@ -13,7 +14,10 @@ use dynomite_ring::{ConsistencyLevel, NodeState, Topology};
 use dynomite_state::{Control, DatastoreFault};
 use dynomite_user::daemon::in_memory_settings;
 
-use crate::datastore::{Datastore, Work};
+use crate::datastore::Work;
+
+/// Executes commands on a connection to the datastore, which has this database. Returns the replies.
+pub type Serve<'a> = &'a mut dyn FnMut(&mut usize, &[u8]) -> (Vec<u8>, Work);
 
 pub struct Worker {
     real: RealWorker<InMemory>,
@@ -28,13 +32,13 @@ pub struct Worker {
 }
 
 impl Worker {
-    pub fn new(topology: Topology, now: Moment) -> Worker {
-        let level = ConsistencyLevel::DcOne;
+    pub fn new(topology: Topology, protocol: Protocol, level: ConsistencyLevel, now: Moment) -> Worker {
+        let datastore = if protocol == Protocol::Memcache { "data_store: 1" } else { "data_store: 0" };
         let control = Arc::new(Control::new(level, level, false, NodeState::Normal));
         control.datastore.report_datastore(None, Some(DatastoreFault::Log));
         control.replication.mode.choose_log(now);
-        let mut real =
-            RealWorker::in_memory(in_memory_settings(&["timeout: 3000", "hash_tag: '{}'"]), topology.into(), control);
+        let settings = in_memory_settings(&["timeout: 3000", "hash_tag: '{}'", datastore]);
+        let mut real = RealWorker::in_memory(settings, topology.into(), control);
         real.begin_wakeup(now);
         let (clients, datastores, to_datastore) = Default::default();
         Worker { real, clients, datastores, to_datastore, is_readable: false, has_news: true }
@@ -79,10 +83,10 @@ impl Worker {
     }
 
     /// Does what is due, and appends the bytes for each client. Returns the calls for the writer, and the datastore's work.
-    /// `datastore` comes with its time, and is `None` while it is busy.
+    /// `datastore` is `None` while it is busy.
     pub fn run(
         &mut self,
-        mut datastore: Option<(&mut Datastore, u64)>,
+        mut datastore: Option<Serve<'_>>,
         replies: &mut Vec<(usize, Vec<u8>)>,
         now: Moment,
     ) -> (Vec<Submission>, Work) {
@@ -113,14 +117,14 @@ impl Worker {
         (std::mem::take(&mut self.real.host.submissions), work)
     }
 
-    fn ask(&mut self, datastore: &mut Option<(&mut Datastore, u64)>) -> Work {
+    fn ask(&mut self, datastore: &mut Option<Serve<'_>>) -> Work {
         let mut all = Work::default();
-        while let Some((datastore, millis)) = datastore
+        while let Some(serve) = datastore
             && let Some((stream, commands)) = self.to_datastore.pop_front()
             // A stream's id may be used again.
             && let Some((_, selected)) = self.datastores.iter_mut().rfind(|(own, _)| *own == stream)
         {
-            let (replies, work) = datastore.serve(selected, &commands, *millis);
+            let (replies, work) = serve(selected, &commands);
             self.input(stream, Input::Bytes(&replies));
             all += work;
         }

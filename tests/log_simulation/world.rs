@@ -5,12 +5,14 @@ use std::time::{Duration, Instant};
 
 use dynomite_base::Moment;
 use dynomite_log::{Limits, Output, Settings, Version, Writer};
-use dynomite_protocol::Database;
-use dynomite_ring::{HashTag, Partitioner, PeerId};
+use dynomite_protocol::{Database, Databases, Protocol};
+use dynomite_ring::{ConsistencyLevel, HashTag, Partitioner, PeerId, TokenSet};
 
+use crate::cache::Listing;
 use crate::cost::Meter;
 use crate::datastore::{Datastore, Policy, Work};
 use crate::disk::Files;
+use crate::memcached::Memcached;
 use crate::network::{End, Traffic};
 use crate::ring::Place;
 use crate::worker::Worker;
@@ -33,6 +35,9 @@ pub struct Node {
     pub writer: Option<Writer>,
     pub worker: Option<Worker>,
     pub datastore: Datastore,
+    /// `Some`: it gets the commands instead of `datastore`.
+    pub memcached: Option<Memcached>,
+    pub listing: Option<Listing>,
     pub is_datastore_up: bool,
     /// The datastore's configuration, which outlives its process.
     pub policy: Policy,
@@ -68,7 +73,7 @@ pub struct Node {
     pub files: Files,
     pub boot: u64,
     pub started_at: u64,
-    is_connected: bool,
+    pub is_connected: bool,
     /// The database of that connection.
     selected: usize,
     /// Batches on their way to the datastore, and replies on their way back.
@@ -119,9 +124,11 @@ pub struct World {
     pub disk_factor: u64,
     pub jitter: u64,
     pub meter: Meter,
+    /// The level of a client that chooses none.
+    pub level: ConsistencyLevel,
 }
 
-fn settings() -> Settings {
+pub fn settings() -> Settings {
     Settings {
         partitioner: Partitioner { tag: Some(HashTag { open: b'{', close: b'}' }), ..Partitioner::default() },
         ..Settings::default()
@@ -155,8 +162,9 @@ impl World {
         let nodes = places.into_iter().map(node).collect();
         let (jitter, bytes_max) = ([1, 4, 30][random.usize(..3)], [64 << 20, 2 << 20][random.usize(..2)]);
         let (cuts, replies, deaths, meter) = Default::default();
+        let level = ConsistencyLevel::DcOne;
         let mut world =
-            World { random, now: 0, nodes, cuts, replies, deaths, bytes_max, disk_factor: 1, jitter, meter };
+            World { random, now: 0, nodes, cuts, replies, deaths, bytes_max, disk_factor: 1, jitter, meter, level };
         world.run_meter();
         (0..world.nodes.len()).for_each(|node| world.start(node));
         world
@@ -181,7 +189,13 @@ impl World {
             return;
         }
         let disk = if self.nodes[at].is_memory_only { 0 } else { self.disk_factor * self.bytes_max as u64 };
+        let (protocol, databases) = match self.nodes[at].memcached {
+            Some(_) => (Protocol::Memcache, Databases { first: 0, count: 1 }),
+            None => (Protocol::Resp, Databases::default()),
+        };
         let settings = Settings {
+            protocol,
+            databases,
             limits: Limits { memory: self.bytes_max, disk },
             boot: self.nodes[at].boot.to_string(),
             ..settings()
@@ -190,7 +204,8 @@ impl World {
         let settings = Settings { host: self.nodes[at].is_memory_only.then(|| at.to_string()), ..settings };
         let mut writer = Writer::new(settings, self.id(at), self.random.u64(..));
         writer.set_time(self.moment(at), self.wall_millis(at) * 1000);
-        let (worker, node) = (Worker::new(self.topology(at), self.moment(at)), &mut self.nodes[at]);
+        let worker = Worker::new(self.topology(at), protocol, self.level, self.moment(at));
+        let node = &mut self.nodes[at];
         (node.worker, node.started_at) = (Some(worker), self.now);
         (node.writer, node.is_stopping, node.forgets) = (Some(writer), false, false);
         self.learn_ring(at);
@@ -211,11 +226,18 @@ impl World {
     /// Ends the connection to the datastore. Batches on their way may be executed all the same.
     pub fn disconnect(&mut self, at: usize) {
         self.meter.on_connection_lost();
+        if self.nodes[at].listing.take().is_some() {
+            self.nodes[at].writer.iter_mut().for_each(Writer::on_listing_lost);
+        }
         self.close_connection(at);
     }
 
     /// The same by the writer's own decision, which allows no further cost.
     fn close_connection(&mut self, at: usize) {
+        if self.nodes[at].memcached.is_some() {
+            self.run_memcached(at, true);
+            self.nodes[at].to_datastore.clear();
+        }
         let (millis, node) = (self.wall_millis(at), &mut self.nodes[at]);
         for batch in node.to_datastore.drain(..).take_while(|_| self.random.bool()) {
             node.work += node.datastore.serve(&mut node.selected, &batch, millis).1;
@@ -228,7 +250,9 @@ impl World {
     }
 
     pub fn send(&mut self, at: usize, client: usize, bytes: &[u8]) {
-        self.meter.on_requests(at, client, bytes);
+        if self.nodes[at].memcached.is_none() {
+            self.meter.on_requests(at, client, bytes);
+        }
         let moment = self.moment(at);
         self.nodes[at].worker.iter_mut().for_each(|worker| worker.send(client, bytes, moment));
     }
@@ -276,6 +300,15 @@ impl World {
             node.saves.truncate(1);
             node.saves.push_front(node.datastore.save());
         }
+        if let Some(memcached) = &mut node.memcached {
+            memcached.is_full = node.datastore.is_refusing;
+            if !node.to_datastore.is_empty() && node.datastore_paused_until <= self.now && self.random.u8(..4) > 0 {
+                let is_partial = self.random.u8(..4) == 0;
+                let mut replies = self.run_memcached(at, is_partial);
+                self.nodes[at].from_datastore.append(&mut replies);
+            }
+            return;
+        }
         let has_dump = |batch: &Vec<u8>| batch.windows(8).any(|word| word == b"\r\nDUMP\r\n");
         if node.dump_millis > 0 && !node.is_dumping && node.to_datastore.front().is_some_and(has_dump) {
             (node.is_dumping, node.dumps) = (true, node.dumps + 1);
@@ -310,8 +343,11 @@ impl World {
         let answered = self.replies.len();
         let is_free = !node.is_datastore_busy(self.now);
         let (Some(writer), Some(worker)) = (&mut node.writer, &mut node.worker) else { return };
-        let (submissions, work) =
-            worker.run(is_free.then_some((&mut node.datastore, millis)), &mut self.replies, moment);
+        let mut serve = |selected: &mut usize, commands: &[u8]| match &mut node.memcached {
+            Some(memcached) => (memcached.serve(commands, self.now), Work::default()),
+            None => node.datastore.serve(selected, commands, millis),
+        };
+        let (submissions, work) = worker.run(is_free.then_some(&mut serve), &mut self.replies, moment);
         self.replies[answered..].iter().for_each(|(client, reply)| self.meter.on_reply(*client, reply.len()));
         node.has_news |= !submissions.is_empty();
         submissions.into_iter().for_each(|submission| writer.submit(submission));
@@ -336,9 +372,11 @@ impl World {
             (node.is_connected, node.has_news) = (true, true);
             writer.on_datastore_connected();
         } else if !node.from_datastore.is_empty() && node.replies_at <= now && self.random.u8(..3) > 0 {
-            assert_eq!(writer.on_datastore(&node.from_datastore), node.from_datastore.len());
-            (node.from_datastore, node.has_news) = (Vec::new(), true);
+            let rest = node.from_datastore.split_off(writer.on_datastore(&node.from_datastore));
+            assert!(rest.is_empty() || node.memcached.is_some() && !node.to_datastore.is_empty(), "a reply is unused");
+            (node.from_datastore, node.has_news) = (rest, true);
         }
+        self.run_listing(at);
         self.receive(at);
         self.follow_ring(at);
         let node = &mut self.nodes[at];
@@ -379,6 +417,9 @@ impl World {
                 .iter_mut()
                 .for_each(|writer| writer.on_file_piece(shard, piece, node.files.piece(shard, piece)));
         }
+        if output.lists_keys {
+            node.listing = Some(Listing::default());
+        }
         if output.closes_datastore {
             self.close_connection(at);
         } else if !output.to_datastore.is_empty() && self.nodes[at].is_connected {
@@ -393,6 +434,10 @@ impl World {
             .for_each(|(worker, answers)| worker.answer(answers, moment));
     }
 
+    pub fn owned_tokens(&self, at: usize) -> Option<TokenSet> {
+        self.topology(at).owned_tokens(true).remove(&PeerId::SELF)
+    }
+
     /// Returns the keys of a rack in one datastore, after `check` has seen them. An error also names a key in which racks differ,
     /// or that is not at its owner.
     pub fn equal_racks(
@@ -402,7 +447,7 @@ impl World {
     ) -> Result<Datastore, String> {
         let mut racks: BTreeMap<usize, Datastore> = BTreeMap::new();
         for at in self.members() {
-            let (owned, node) = (self.topology(at).owned_tokens(true).remove(&PeerId::SELF), &mut self.nodes[at]);
+            let (owned, node) = (self.owned_tokens(at), &mut self.nodes[at]);
             let is_foreign = |key: &String| {
                 !owned.as_ref().is_some_and(|own| own.contains(settings().token(Database::of_name(key.as_bytes()).1)))
             };

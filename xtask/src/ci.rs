@@ -58,6 +58,9 @@ const SIMULATIONS: &[&[&str]] = &[
     &["sim", "log", "--seeds", "300"],
     &["sim", "log", "--databases", "--changes", "--seeds", "30"],
     &["sim", "log", "--planted", "--seeds", "2000"],
+    &["sim", "log", "--memcached", "--seeds", "40"],
+    &["sim", "log", "--memcached", "--changes", "--seeds", "5"],
+    &["sim", "log", "--memcached", "--planted", "--seeds", "200"],
 ];
 
 /// The tests that the daemon of `cargo xtask run` passes, too: it serves, has the fast path, and checks passwords.

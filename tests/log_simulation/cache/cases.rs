@@ -1,0 +1,170 @@
+//! Scripted tests of the log on memcached.
+
+use dynomite_log::memcached::POSITIONS;
+use dynomite_log::rules::Rule;
+use dynomite_ring::ConsistencyLevel::{self, DcOne, DcQuorum};
+
+use super::request::Value;
+use crate::faults::{Fault, inject};
+use crate::histories::with_and_without;
+use crate::shards::replies;
+use crate::world::World;
+
+/// Returns a cluster with small logs, in which `k` is 9.
+fn cluster(racks: &[usize], level: ConsistencyLevel) -> World {
+    let mut world = World::new(fastrand::Rng::with_seed(1), racks);
+    (world.bytes_max, world.jitter) = (128 << 10, 1);
+    world.use_memcached(level);
+    world.run(4000);
+    assert_eq!(ask(&mut world, 0, "set k 0 0 1;9;"), "STORED;");
+    world
+}
+
+/// A semicolon stands for the end of a line.
+fn ask(world: &mut World, at: usize, requests: &str) -> String {
+    world.send(at, at, requests.replace(';', "\r\n").as_bytes());
+    world.run(100);
+    replies(world, at).replace("\r\n", ";")
+}
+
+/// Ends all faults, and returns the data of `k` at each node. `-` stands for no item.
+fn outcome(world: &mut World) -> String {
+    world.cuts.clear();
+    (0..world.nodes.len()).for_each(|at| inject(Fault::Start, at, world));
+    assert!(world.rests_after(10_000));
+    let (now, nodes) = (world.now, 0..world.nodes.len());
+    let data = |at| world.memcached(at).items(now).get("k").map_or("-".to_owned(), |item| Value::of(item).data);
+    nodes.map(data).collect::<Vec<_>>().join(" ")
+}
+
+/// Writes more than a log holds.
+fn overflow(world: &mut World, at: usize) {
+    for _ in 0..40 {
+        assert_eq!(ask(world, at, &format!("set filler{at} 0 0 9000;{};", "x".repeat(9000))), "STORED;");
+    }
+}
+
+/// The leader's memcached executes `set k 5`, and the writer has not seen the reply. Returns the leader.
+fn begin_write(world: &mut World) -> usize {
+    let leader = world.leader().unwrap();
+    world.send(leader, leader, b"set k 0 0 1\r\n5\r\n");
+    while !world.has_pending_call(leader) {
+        world.step();
+    }
+    world.run_memcached(leader, false);
+    leader
+}
+
+#[test]
+fn a_token_that_is_read_right_behind_a_growing_increment_is_valid_at_another_node() {
+    let mut world = cluster(&[3], DcQuorum);
+    let reply = ask(&mut world, 0, "incr k 1;gets k;");
+    let token = reply.strip_prefix("10;VALUE k 0 2 ").and_then(|rest| rest.strip_suffix(";10;END;")).expect(&reply);
+    assert_eq!([1, 2].map(|at| ask(&mut world, at, &format!("cas k 0 0 1 {token};{at};"))), ["STORED;", "EXISTS;"]);
+}
+
+#[test]
+fn an_emptied_memcached_is_warmed() {
+    for fault in [Fault::DatastoreEmptied, Fault::FlushKeys] {
+        let mut world = cluster(&[3], DcQuorum);
+        inject(fault, 1, &mut world);
+        assert_eq!(outcome(&mut world), "9 9 9", "{fault:?}");
+    }
+}
+
+#[test]
+fn a_write_whose_reply_is_lost_reaches_all_replicas() {
+    let [right, wrong] = with_and_without(Rule::LostReply, || {
+        let mut world = cluster(&[3], DcOne);
+        let node = begin_write(&mut world);
+        world.kill(node, true);
+        outcome(&mut world)
+    });
+    assert_eq!((&right[..], wrong.matches('5').count()), ("5 5 5", 1));
+}
+
+#[test]
+fn a_void_write_is_undone() {
+    let [right, wrong] = with_and_without(Rule::Void, || {
+        let mut world = cluster(&[3], DcQuorum);
+        let leader = world.leader().unwrap();
+        inject(Fault::Isolate, leader, &mut world);
+        assert_eq!(ask(&mut world, leader, "set k 0 0 1;5;"), "");
+        world.run(5000);
+        outcome(&mut world)
+    });
+    assert_eq!((&right[..], wrong.matches('5').count()), ("9 9 9", 1));
+}
+
+#[test]
+fn a_void_write_without_another_copy_is_deleted() {
+    let outcomes = with_and_without(Rule::CacheDoubt, || {
+        let mut world = cluster(&[2], DcQuorum);
+        // The logs drop the first value.
+        overflow(&mut world, 0);
+        let leader = begin_write(&mut world);
+        world.kill(leader, true);
+        inject(Fault::DatastoreEmptied, 1 - leader, &mut world);
+        outcome(&mut world)
+    });
+    assert_eq!(outcomes, ["- -", "5 5"]);
+}
+
+#[test]
+fn outdated_items_do_not_become_the_source_of_emptied_replicas() {
+    let outcomes = with_and_without(Rule::CacheDoubt, || {
+        let mut world = cluster(&[3], DcQuorum);
+        world.kill(2, true);
+        world.memcached(2).evict(POSITIONS);
+        world.run(2000);
+        assert_eq!(ask(&mut world, 0, "delete k;"), "DELETED;");
+        overflow(&mut world, 0);
+        [0, 1].into_iter().for_each(|at| inject(Fault::DatastoreEmptied, at, &mut world));
+        outcome(&mut world)
+    });
+    assert_eq!(outcomes, ["- - -", "9 9 9"]);
+}
+
+/// One datacenter replaces `k` during a long outage, and the other one touches it later.
+fn touch_in_outage(disk_factor: u64, fill: fn(&mut World, usize)) -> String {
+    let mut world = cluster(&[1, 1], DcQuorum);
+    world.disk_factor = disk_factor;
+    world.restart_all(|_| ());
+    world.run(4000);
+    inject(Fault::Isolate, 0, &mut world);
+    world.run(3000);
+    assert_eq!(ask(&mut world, 0, "set k 0 0 1;1;"), "STORED;");
+    assert_eq!(ask(&mut world, 1, "set k 0 0 1;2;"), "STORED;");
+    assert_eq!(ask(&mut world, 0, "touch k 0;"), "TOUCHED;");
+    [0, 1].into_iter().for_each(|at| fill(&mut world, at));
+    outcome(&mut world)
+}
+
+#[test]
+fn a_touch_keeps_no_replaced_item_when_the_logs_have_only_its_key() {
+    assert_eq!(touch_in_outage(1, overflow), "2 2");
+}
+
+#[test]
+fn a_touch_keeps_no_replaced_item_when_the_logs_have_forgotten_its_key() {
+    let write_many_keys = |world: &mut World, at| {
+        for round in 0..60 {
+            let sets: String = (0..20).map(|key| format!("set {at}-{round}-{key:0200} 0 0 1;x;")).collect();
+            assert_eq!(ask(world, at, &sets), "STORED;".repeat(20));
+        }
+    };
+    // The side that finds no better value than its own is in doubt.
+    assert_eq!(touch_in_outage(1000, write_many_keys), "- 2");
+}
+
+#[test]
+fn replicas_that_cannot_merge_delete_their_items_without_an_operator() {
+    let mut world = cluster(&[3], DcOne);
+    inject(Fault::Isolate, 2, &mut world);
+    world.run(3000);
+    ["set k 0 0 1;1;", "set k 0 0 1;2;"].iter().for_each(|set| assert_eq!(ask(&mut world, 2, set), "STORED;"));
+    world.kill(2, true);
+    world.lose_files(2, false);
+    overflow(&mut world, 0);
+    assert_eq!(outcome(&mut world), "- - -");
+}
