@@ -339,7 +339,7 @@ impl Run {
             Fault::LostConnection | Fault::ClockJump | Fault::DiskFull => self.timeline.strike(at),
             Fault::Start if world.nodes[at].jump != 0 => self.timeline.on_loss(at),
             Fault::FlushMarker if self.cache.is_none() => {
-                (0..world.nodes.len()).for_each(|at| self.timeline.on_loss(at))
+                (0..world.nodes.len()).for_each(|at| self.timeline.on_loss(at));
             }
             _ => {}
         }
