@@ -2,6 +2,7 @@
 
 mod healing;
 mod libraries;
+pub mod log;
 mod races;
 mod strict;
 

@@ -7,6 +7,7 @@ use dynomite_base::Moment;
 use dynomite_log::call::{Call, Caller, Submission};
 use dynomite_ring::TokenSet;
 
+use crate::coordinator::dispatch::shared_calls::SharedCalls;
 use crate::coordinator::effects::ClientId;
 use crate::coordinator::run::in_flight::Ticket;
 
@@ -42,6 +43,7 @@ pub(crate) struct Lanes {
     in_progress: BTreeMap<u64, (Lane, Run)>,
     last_number: u64,
     others: Vec<Submission>,
+    pub shared: SharedCalls,
 }
 
 impl Lanes {

@@ -31,6 +31,10 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
+        if let Some(parts) = self.lanes.shared.split(number, &outcome) {
+            let answer = |(number, outcome)| self.on_call_answered(number, outcome, reply_bytes_max, now, effects);
+            return parts.into_iter().for_each(answer);
+        }
         let Some((id, run)) = self.lanes.end(number) else { return };
         if run.call.level != Level::One && run.call.wait.is_none() {
             self.stats

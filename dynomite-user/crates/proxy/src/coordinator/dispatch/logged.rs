@@ -405,7 +405,10 @@ impl Coordinator {
     #[inline]
     pub fn take_submissions(&mut self, worker: u32, now: Moment) -> Option<Vec<Submission>> {
         let logs = Some(self.control.replication.mode.logs()).filter(|logs| *logs > 0)?;
-        let submissions = self.lanes.take_submissions(worker, now);
+        let mut submissions = self.lanes.take_submissions(worker, now);
+        if submissions.len() > 1 && self.settings.protocol == Protocol::Memcache {
+            submissions = self.lanes.shared.join(submissions);
+        }
         if self.logs_left < logs && matches!(self.control.replication.mode.phase(), Phase::Ending | Phase::Plain) {
             self.leave_log(logs);
         }

@@ -8,6 +8,7 @@ pub(crate) mod logged;
 pub(crate) mod messages;
 mod second_choice;
 pub(crate) mod series;
+mod shared_calls;
 pub(crate) mod single;
 
 use dynomite_base::Moment;
