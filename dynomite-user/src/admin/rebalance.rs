@@ -174,9 +174,9 @@ impl<'a> Run<'a> {
     }
 
     async fn clean_up(&mut self, members: impl Iterator<Item = &MemberRow>) -> Result<Vec<MemberRow>, String> {
-        let has_redis = |member: &&MemberRow| member.report.as_ref().is_some_and(|report| report.datastore.is_some());
+        let has_figures = |member: &&MemberRow| member.report.as_ref().is_some_and(|report| report.datastore.is_some());
         let mut begun = Vec::new();
-        for member in members.filter(has_redis).filter(|member| member.share < 1.0) {
+        for member in members.filter(has_figures).filter(|member| member.share < 1.0) {
             let started: api::JobStarted =
                 serde_json::from_str(&self.change(member, &["cleanup"]).await?).unwrap_or_default();
             begun.push((member.address(), started.job));

@@ -270,7 +270,8 @@ impl Checker {
             warnings.push(Problem::at(at, text.to_owned()));
         }
         if let (true, Some(at)) = (config.fill_empty_datastore, line("fill_empty_datastore"))
-            && (config.protocol == Protocol::Memcache || !config.enable_gossip)
+            && (config.protocol == Protocol::Memcache && config.replication == Replication::Plain
+                || !config.enable_gossip)
         {
             let text = "directive \"fill_empty_datastore\" has no effect without Redis and \"enable_gossip: true\"";
             warnings.push(Problem::at(at, text.to_owned()));

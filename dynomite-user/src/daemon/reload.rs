@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex};
 use dynomite_base::lock;
 use dynomite_base::log::{LineFormat, Log};
 use dynomite_cluster::Seed;
+use dynomite_log::memcached::{SERVER_QUESTIONS, Server};
 use dynomite_protocol::resp::info_fields;
+use dynomite_protocol::{Expect, Protocol};
 use dynomite_state::settings::differences;
 use dynomite_state::{Control, Difference, Setting};
 use dynomite_tls::OperatorTls;
@@ -191,10 +193,20 @@ impl Service for Reloader {
     }
 
     fn datastore(&self) -> Result<api::Datastore, String> {
+        let config = self.config();
+        if config.protocol == Protocol::Memcache && self.control.replication.mode.has_log() {
+            let replies = conversation::with_datastore(&config, &config.datastore.address)
+                .and_then(|mut datastore| datastore.ask_memcached(&SERVER_QUESTIONS.map(Vec::from), Expect::Stats))
+                .map_err(|error| format!("the datastore does not answer: {error}"))?;
+            let Server { items, bytes: [memory_bytes, memory_bytes_max], evicts, .. } =
+                Server::of(&replies[0], &replies[1]);
+            // One item has the log's positions.
+            let keys = items.saturating_sub(1);
+            return Ok(api::Datastore { keys, memory_bytes, memory_bytes_max, evicts, memory_bytes_at_start: 0 });
+        }
         if !self.has_redis {
             return Err("this node has no Redis".to_owned());
         }
-        let config = self.config();
         let ask = || {
             let mut datastore = conversation::with_datastore(&config, &config.datastore.address)?;
             std::io::Result::Ok((datastore.ask(&["INFO", "keyspace"])?, datastore.ask(&["INFO", "memory"])?))

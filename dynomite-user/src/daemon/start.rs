@@ -45,7 +45,7 @@ pub struct RunningNode {
 fn fills_at_start(config: &Config, options: &RunOptions) -> bool {
     config.fill_empty_datastore
         && config.enable_gossip
-        && config.protocol == Protocol::Resp
+        && (config.protocol == Protocol::Resp || may_switch(config, options))
         && !options.embedded_datastore
 }
 
@@ -293,7 +293,12 @@ fn take_over(
 pub fn start_replication(parts: &Components, node: &RunningNode) -> Arc<HealerThread> {
     node.jobs.listen();
     if node.log.as_ref().is_none_or(|log| !log.chooses) {
-        node.jobs.examine_datastore(fills_at_start(&parts.config, &parts.options));
+        let fills = fills_at_start(&parts.config, &parts.options);
+        node.jobs.examine_datastore(fills);
+        // Only the log fills a memcached.
+        if fills && parts.config.protocol == Protocol::Memcache {
+            parts.control.node.change_state(NodeState::Joining, NodeState::Normal);
+        }
     }
     HealerThread::start(node.cluster.clone(), node.log.as_ref().map(|log| log.shown.clone()))
 }

@@ -154,7 +154,7 @@ fn a_touch_keeps_no_replaced_item_when_the_logs_have_forgotten_its_key() {
         }
     };
     // The side that finds no better value than its own is in doubt.
-    assert_eq!(touch_in_outage(1000, write_many_keys), "- 2");
+    assert_eq!(touch_in_outage(1000, write_many_keys), "2 2");
 }
 
 #[test]

@@ -23,7 +23,7 @@ mod round;
 mod server;
 
 pub(crate) use driver::{Driver, Received};
-pub use item::{OWN_KEYS, is_text_key, is_token_of_log, write_meta};
+pub use item::{OWN_KEYS, is_text_key, micros_of_token, write_meta};
 pub use key_lists::{KeyLists, LIST_KEYS};
 pub(crate) use operation::CALL;
 pub use positions::{POSITIONS, first_positions};

@@ -111,9 +111,10 @@ impl View {
             && self.settings.databases.contains(Database::of_name(key).0)
     }
 
-    /// Returns true if one command deletes the keys of this shard, and no others.
+    /// Returns true if one command deletes all keys of this shard, and no others. memcached's `flush_all` may spare items that
+    /// were used in the same second.
     pub fn can_flush_at_once(&self) -> bool {
-        self.is_alone && !self.forbids_flush
+        self.is_alone && !self.settings.has_memcached()
     }
 
     /// Returns the other replicas of the shard.

@@ -3,9 +3,14 @@
 pub mod comparison;
 
 use std::io;
+use std::time::Duration;
 
-use dynomite_log::memcached::{POSITIONS, SERVER_QUESTIONS, Server, first_positions};
+use dynomite_log::memcached::{POSITIONS, SERVER_QUESTIONS, Server, first_positions, write_meta};
+use dynomite_log::{FUNCTIONS, Remainder};
 use dynomite_protocol::Expect;
+use dynomite_ring::NodeState;
+use dynomite_state::Replicates;
+use dynomite_state::identity::address_of;
 
 use crate::environment::ModeEnvironment;
 
@@ -13,6 +18,10 @@ use crate::environment::ModeEnvironment;
 pub const LEFT: &str = "dyn_o_mite:log:left";
 /// This item exists from a change to the log until this node has compared its items.
 pub const UNCOMPARED: &str = "dyn_o_mite:log:uncompared";
+const POLL: Duration = Duration::from_millis(10);
+/// A new node knows the states of the members within the first time, and waits for the change to the log for the second one.
+const STATES_TIMEOUT: Duration = Duration::from_secs(3);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn server(cluster: &dyn ModeEnvironment) -> io::Result<Server> {
     let replies = cluster.datastore()?.ask_memcached(&SERVER_QUESTIONS.map(Vec::from), Expect::Stats)?;
@@ -53,4 +62,44 @@ pub fn enter(cluster: &dyn ModeEnvironment, marker: Option<[Vec<u8>; 2]>) -> io:
         store(cluster, first_positions(marker))?;
     }
     delete(cluster, LEFT)
+}
+
+/// Deletes the items that the log has not delivered. A node that was cut off must not pass them on, because it may have missed
+/// later writes of them.
+pub fn delete_undelivered(cluster: &dyn ModeEnvironment, ended: &Remainder) -> io::Result<()> {
+    let keys = ended.missed.iter().flat_map(|(_, keys)| keys).flatten().filter(|key| *key != FUNCTIONS);
+    let deletion = |key| {
+        let mut request = Vec::new();
+        write_meta("md", key, "", &mut request);
+        request
+    };
+    let (requests, mut datastore): (Vec<_>, _) = (keys.map(|key| deletion(key)).collect(), cluster.datastore()?);
+    requests.chunks(1000).try_for_each(|some| datastore.ask_memcached(some, Expect::Meta).map(drop))
+}
+
+/// Ends the state JOINING of a plain node. An empty one beside the only rack first waits for the change to the log, which fills it.
+pub fn join(cluster: &dyn ModeEnvironment) {
+    let (shared, started) = (cluster.shared(), cluster.now());
+    let is_joining =
+        || shared.node.state() == NodeState::Joining && !shared.node.is_draining() && !shared.mode.has_log();
+    let (is_new, mut suited_at) = (server(cluster).is_ok_and(|one| one.refusal.is_none() && one.items == 0), started);
+    shared.mode.set_newcomer(is_new);
+    while is_new && is_joining() {
+        let topology = cluster.topology();
+        let is_always_plain =
+            |(_, node)| cluster.verifier().replicates_at(&address_of(node)) == Some(Replicates::Plain);
+        if cluster.gets_first_replicas(&topology) {
+            suited_at = cluster.now();
+        }
+        let is_hopeless = topology.has_one_copy() || topology.nodes().skip(1).any(is_always_plain);
+        let is_late = cluster.elapsed(suited_at) >= STATES_TIMEOUT || cluster.elapsed(started) >= CHANGE_TIMEOUT;
+        if (is_hopeless || is_late) && !shared.mode.is_changing() {
+            break;
+        }
+        cluster.sleep(POLL);
+    }
+    shared.mode.set_newcomer(false);
+    if is_joining() {
+        cluster.skip_fill();
+    }
 }

@@ -71,6 +71,11 @@ impl ToPlain {
             true => tracing::warn!("the cluster has left the log and uses plain replication, because {why}"),
             false => tracing::info!("this node uses plain replication, because {why}"),
         }
+        if let Some(ended) = ended.filter(|ended| ended.is_cut_off && cluster.has_memcached())
+            && let Err(error) = memcached::delete_undelivered(cluster, ended)
+        {
+            tracing::warn!("this node may pass on outdated items, because memcached has not deleted them: {error}");
+        }
         let ended = ended.filter(|_| !cluster.has_memcached());
         if ended.is_some_and(|ended| ended.is_cut_off)
             && let Err(why) = absence::notice(cluster)
@@ -95,6 +100,10 @@ impl ToPlain {
         let is_clean = had_log && self.remove_traces().is_ok();
         mode.choose_plain();
         self.jobs.examine_datastore(self.fills);
+        if self.fills && cluster.has_memcached() {
+            let own = self.cluster.clone();
+            cluster.spawn("fill", Box::new(move || memcached::join(&*own))).unwrap_or_else(|_| cluster.skip_fill());
+        }
         if !is_clean {
             self.remove_traces_for_good();
         }

@@ -68,7 +68,9 @@ impl MemberJobs {
     /// Deletes the keys that other nodes of this rack own. Returns the id of the job at once.
     pub fn clean_up(self: Arc<Self>, scope: CleanupScope) -> Result<u64, String> {
         if self.cluster.settings().protocol != Protocol::Resp || self.cluster.member_settings().is_embedded {
-            return Err("only a Redis datastore can be cleaned up".to_owned());
+            // The log leaves no item of another node in a memcached.
+            let done = self.cluster.shared().mode.has_log().then(|| self.spawn(JobKind::Cleanup, "cleanup", |_| true));
+            return done.unwrap_or_else(|| Err("only a Redis datastore can be cleaned up".to_owned()));
         }
         self.check_agreement()?;
         let topology = self.cluster.topology();

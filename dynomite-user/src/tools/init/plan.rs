@@ -339,7 +339,7 @@ impl Plan {
             ("read_consistency", if self.workload.is_store() { "dc_quorum" } else { "dc_one" }.to_owned()),
             ("write_consistency", "dc_quorum".to_owned()),
             ("enable_gossip", "true".to_owned()),
-            ("fill_empty_datastore", (!self.has_memcached()).to_string()),
+            ("fill_empty_datastore", "true".to_owned()),
             ("dyn_seed_provider", "file_provider".to_owned()),
             ("dyn_seed_file", file("seeds")),
             ("state_directory", state.display().to_string()),

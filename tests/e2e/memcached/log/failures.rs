@@ -33,6 +33,29 @@ fn a_restarted_or_flushed_memcached_gets_its_items_from_another_rack() {
 }
 
 #[test]
+fn a_delayed_flush_of_one_memcached_is_noticed() {
+    let Some(cluster) = three_racks(1, "dc_quorum") else { return };
+    fill(&mut cluster.client(0), 100, "v");
+    until_equal(&cluster, 100);
+    check(&mut cluster.datastores()[0], "flush_all 2", "OK|");
+    until("the node notices", || cluster.members[0].node.log().contains("must be rebuilt"));
+    until_equal(&cluster, 100);
+}
+
+#[test]
+fn a_touch_brings_an_evicted_item_back() {
+    let Some(cluster) = three_racks(1, "dc_quorum") else { return };
+    let mut client = cluster.client(0);
+    fill(&mut client, 1, "v");
+    until_equal(&cluster, 1);
+    for mut datastore in cluster.datastores() {
+        check(&mut datastore, "md k0", "HD|");
+        check(&mut client, "touch k0 900", "TOUCHED|");
+        until_equal(&cluster, 1);
+    }
+}
+
+#[test]
 fn an_eviction_frees_no_lock_and_causes_no_rebuild() {
     let Some(cluster) = three_racks(1, "dc_quorum") else { return };
     let (mut client, mut datastores) = (cluster.client(0), cluster.datastores());

@@ -3,7 +3,7 @@
 use dynomite_tests::site::run;
 use dynomite_tests::{Cluster, Shape, until};
 
-use super::{ask_all, at_level, check, count_with, fill, log_of, three_racks, while_counting};
+use super::{ask_all, at_level, check, count_with, fill, log_of, three_racks, until_equal, while_counting};
 
 const KEYS: usize = 2000;
 
@@ -50,6 +50,7 @@ fn a_cluster_leaves_the_log_and_returns_under_load_and_its_older_items_become_eq
                 && datastore.memcache("get deleted0 deleted1 deleted2") == "END\r\n"
         });
     }
+    until_equal(&cluster, KEYS);
     let token = cluster.client(2).memcache("mg k500 c");
     check(&mut client, &format!("ms k500 1 C{}|x", token[4..].trim_end()), "HD|");
 }

@@ -60,5 +60,12 @@ fn nodes_join_move_and_leave_with_their_items() {
         run(&file, "admin check --wait", 0);
     });
     assert!(first.iter().all(|host| items(&mut Client::connect(host.port(DATASTORE_PORT)), KEYS) == before));
-    assert!(site.status(first[0]).iter().all(|member| member["log"]["enabled"] == true));
+    assert!(site.status(first[0]).iter().all(|member| member["log"]["enabled"] == true && member["keys"] == KEYS + 16));
+
+    // The nodes now have several shards, and too many items to delete them one by one.
+    let mut client = connect(first[2]);
+    fill(&mut client, 25_000, "v");
+    assert_eq!(client.memcache("flush_all"), "OK\r\n");
+    assert_eq!(count_with(&mut client, 25_000, "v"), 0);
+    assert!(!Client::connect(first[0].port(DATASTORE_PORT)).memcache("stats").contains("cmd_flush 0"));
 }

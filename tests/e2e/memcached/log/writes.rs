@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use dynomite_tests::{Client, Cluster, Shape, until};
+use dynomite_tests::{Client, Cluster, Random, Shape, random, until};
 
 use super::{at_level, check, count_with, fill, three_racks, until_equal};
 use crate::memcached::races::{KEYS, race};
@@ -132,4 +132,25 @@ fn a_flush_empties_all_shards_and_spares_later_writes() {
     assert_eq!(count_with(&mut client, 500, "old"), 500);
     cluster.datastores().iter_mut().for_each(|one| until("the delay has passed", || count_with(one, 500, "old") == 0));
     assert!(cluster.members.iter().all(|member| !member.node.log().contains("must be rebuilt")));
+}
+
+/// memcached's own flush spares some items that were read in the same second.
+#[test]
+fn no_item_survives_a_flush() {
+    let Some(cluster) = three_racks(1, "dc_quorum") else { return };
+    let (mut client, mut random) = (cluster.client(1), Random::from_seed(random::seed()));
+    for _ in 0..2 {
+        for _ in 0..800 {
+            let key = random.below(200);
+            client.memcache(&if random.one_in(2) {
+                format!("get k{key}")
+            } else {
+                format!("set k{key} {key} 0 1\r\nv")
+            });
+            std::thread::sleep(Duration::from_millis(3));
+        }
+        check(&mut client, "flush_all", "OK|");
+        assert_eq!(count_with(&mut client, 200, "v"), 0);
+        until_equal(&cluster, 200);
+    }
 }

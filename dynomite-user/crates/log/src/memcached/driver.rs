@@ -17,6 +17,9 @@ use crate::view::View;
 /// A scan asks for its list again and again. An otherwise idle connection rests so long between those rounds.
 const REST: Duration = Duration::from_millis(1);
 
+/// See `Connection::may_be_flushing`.
+const FLUSH_TIME: Duration = Duration::from_secs(2);
+
 #[derive(Default)]
 enum Stage {
     #[default]
@@ -31,6 +34,7 @@ pub struct Driver {
     waiting: Vec<Bytes>,
     tokens: Tokens,
     rests_until: Moment,
+    flushes_until: Moment,
     pub lists: KeyLists,
 }
 
@@ -77,6 +81,7 @@ impl Driver {
                 self.stage = Stage::Greeting;
             }
             Stage::Open(connection, round @ None) if self.rests_until <= view.now => {
+                connection.may_be_flushing = view.now < self.flushes_until;
                 let clock = (&mut self.tokens, view.wall_micros / 1000);
                 *round = Some(Box::new(Round::begin(&self.waiting, connection, clock, out)));
                 self.waiting.clear();
@@ -110,7 +115,8 @@ impl Driver {
         if server.refusal.is_some() {
             return Some(Received { refusal: server.refusal, is_broken: true, ..Received::default() });
         }
-        self.stage = Stage::Open(Connection { server, positions: Positions::of(replies[2]) }, None);
+        self.stage =
+            Stage::Open(Connection { server, positions: Positions::of(replies[2]), may_be_flushing: false }, None);
         Some(Received { used: inbox.len() - rest.len(), ..Received::default() })
     }
 
@@ -122,6 +128,9 @@ impl Driver {
         };
         let (is_broken, has_work) = (round.has_lost_markers, round.has_work);
         let (batches, awaits_list) = round.finish(&mut self.lists, view.now);
+        if is_broken && !connection.may_be_flushing {
+            self.flushes_until = view.now + FLUSH_TIME;
+        }
         if awaits_list && !has_work {
             self.rests_until = view.now + REST;
         }

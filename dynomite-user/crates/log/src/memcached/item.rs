@@ -33,9 +33,9 @@ impl Tokens {
     }
 }
 
-/// Returns false for a token from memcached's own counter.
-pub fn is_token_of_log(token: u64) -> bool {
-    token >> (50 + PROCESS_BITS) > 0
+/// Returns the microseconds since 1970 at which the log has made a token. Those of memcached's own counter seem very old.
+pub fn micros_of_token(token: u64) -> u64 {
+    token >> PROCESS_BITS
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -248,7 +248,7 @@ mod tests {
     fn tokens_rise_when_the_clock_goes_back_and_differ_between_processes() {
         let mut tokens = Tokens::new(1);
         let made = [NOW, NOW, NOW - 5000].map(|now| tokens.next(now));
-        assert!(made.is_sorted_by(|one, next| one < next) && is_token_of_log(made[0]) && !is_token_of_log(1 << 50));
+        assert!(made.is_sorted_by(|one, next| one < next) && micros_of_token(made[0]) == 1000 * NOW);
         assert_ne!(Tokens::new(2).next(NOW), made[0]);
     }
 }

@@ -20,6 +20,7 @@ const LISTS_MAX: usize = 4;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The crawler refuses while it does other work.
 const RETRY: Duration = Duration::from_millis(100);
+const REFUSALS_QUIET: u64 = 20;
 
 struct List {
     number: u64,
@@ -38,6 +39,7 @@ pub struct KeyLists {
     /// The first hash of the list for which a scan waits.
     wanted: Option<u32>,
     begins_at: Moment,
+    refusals: u64,
 }
 
 impl List {
@@ -122,10 +124,17 @@ impl KeyLists {
         for line in inbox.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n")) {
             if line == b"END\r\n" {
                 self.complete.extend(self.growing.take());
+                self.refusals = 0;
                 return None;
             }
             if read_key(line, &mut key).is_none() {
-                tracing::debug!("memcached does not list its keys yet: {}", line.trim_ascii_end().escape_ascii());
+                self.refusals += 1;
+                if self.refusals == REFUSALS_QUIET {
+                    let reply = line.trim_ascii_end().escape_ascii();
+                    tracing::warn!(
+                        "a copy or a flush waits, because memcached refuses `lru_crawler metadump`: {reply}"
+                    );
+                }
                 self.on_lost(now);
                 return None;
             }

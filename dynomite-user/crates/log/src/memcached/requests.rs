@@ -79,8 +79,13 @@ fn flag_of<'a>(request: &Request<'a>, name: u8) -> Option<&'a [u8]> {
     flag_in(request.arguments().skip(first), name)
 }
 
-/// Returns true if the result of a request depends on the item.
+/// Returns true if a leader that lacks the item copies it before this request. A miss of any other one does no harm.
 pub fn needs_value(request: &Request<'_>) -> bool {
+    needs_leader(request) || matches!(request.command.verb.0, verbs::TOUCH | verbs::GAT | verbs::MG_WRITE)
+}
+
+/// Returns true for a write whose value depends on the item.
+fn is_conditional(request: &Request<'_>) -> bool {
     let has_any = |names: &[u8]| names.iter().any(|name| flag_of(request, *name).is_some());
     match request.command.verb.0 {
         verbs::SET | verbs::DELETE | verbs::TOUCH | verbs::GAT | verbs::GATS | verbs::FLUSH_ALL => false,
@@ -102,7 +107,7 @@ pub fn uses_token(request: &Request<'_>) -> bool {
 
 /// Returns true if the leader executes a request at `dc_one`, too. A token is read where it will be compared.
 pub fn needs_leader(request: &Request<'_>) -> bool {
-    uses_token(request) || needs_value(request)
+    uses_token(request) || is_conditional(request)
 }
 
 /// Returns true for `flush_all` without a delay.

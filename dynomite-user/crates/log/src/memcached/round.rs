@@ -31,6 +31,8 @@ const NULL: &[u8] = b"$-1\r\n";
 pub struct Connection {
     pub server: Server,
     pub positions: Positions,
+    /// A delayed flush of another client may still be deleting every new item, which it does for a second.
+    pub may_be_flushing: bool,
 }
 
 /// The reply to an operation.
@@ -53,9 +55,9 @@ enum Awaited {
     /// The item is deleted if the command fails, so that no older value stays.
     Write(Bytes),
     Deletion,
-    Touch,
+    Touch(usize),
     /// A touch of a key that is not text. It reads the item as well.
-    MetaTouch(Bytes),
+    MetaTouch(usize, Bytes),
     Flush(usize),
     Read {
         slot: usize,
@@ -120,13 +122,15 @@ impl Exchange {
         self.awaited.extend((0..commands).map(|_| Awaited::Write(key.clone())));
     }
 
-    fn touch(&mut self, key: Bytes, deadline: Option<u64>, now: u64) {
+    fn touch(&mut self, slot: usize, key: &Bytes, deadline: Option<u64>, now: u64) {
         match expiry_of(deadline, now) {
-            None => self.delete(&key),
-            Some(expiry) if is_text_key(&key) => {
-                write_meta("touch", &key, &format!(" {expiry}"), self.add(Awaited::Touch));
+            None => self.delete(key),
+            Some(expiry) if is_text_key(key) => {
+                write_meta("touch", key, &format!(" {expiry}"), self.add(Awaited::Touch(slot)));
             }
-            Some(expiry) => write_meta("mg", &key, &format!(" c T{expiry}"), self.add(Awaited::MetaTouch(key.clone()))),
+            Some(expiry) => {
+                write_meta("mg", key, &format!(" c T{expiry}"), self.add(Awaited::MetaTouch(slot, key.clone())))
+            }
         }
     }
 }
@@ -202,7 +206,7 @@ impl Round {
             }
             Operation::Delete(keys) => keys.filter(|key| is_client_key(key)).for_each(|key| next.delete(key)),
             Operation::SetDeadline(key, deadline) => {
-                valid(key).into_iter().for_each(|key| next.touch(key, deadline, now))
+                valid(key).into_iter().for_each(|key| next.touch(slot, &key, deadline, now));
             }
             Operation::Flush => next.add(Awaited::Flush(slot)).extend(b"flush_all\r\n"),
             Operation::FlushAt(at) => {

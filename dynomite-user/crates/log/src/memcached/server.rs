@@ -20,6 +20,9 @@ pub struct Server {
     pub refusal: Option<String>,
     /// This count includes the items that have expired or were flushed, until memcached frees them.
     pub items: u64,
+    /// The memory of the items, and its limit.
+    pub bytes: [u64; 2],
+    pub evicts: bool,
     pub(crate) flushes: u64,
     pub(crate) forbids_flush: bool,
     pub(crate) item_bytes_max: u64,
@@ -46,6 +49,8 @@ impl Server {
         Server {
             refusal,
             items: number("curr_items"),
+            bytes: ["bytes", "limit_maxbytes"].map(number),
+            evicts: stat(settings, "evictions") != Some(b"off"),
             flushes: number("cmd_flush"),
             forbids_flush: is_off("flush_enabled"),
             item_bytes_max: stat(settings, "item_size_max").and_then(unsigned).unwrap_or(u64::MAX),

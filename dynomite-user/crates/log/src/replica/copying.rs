@@ -372,9 +372,13 @@ impl Replica {
         if !self.dirty.wants_any() || !self.phase.is_whole() {
             return;
         }
-        let keys = self.dirty.without_better_value(self.streams.is_catching_up(), cx);
-        if cx.settings.has_memcached() && !keys.is_empty() && Rule::CacheDoubt.holds() {
-            return self.copying.on_absence(keys, &self.applied, cx.now);
+        let mut keys = self.dirty.without_better_value(self.streams.is_catching_up(), cx);
+        if cx.settings.has_memcached() && Rule::CacheDoubt.holds() {
+            let is_doubted = |key: &mut Bytes| !self.dirty.get(key).is_some_and(DirtyKey::has_prevailed);
+            let doubted: Vec<Bytes> = keys.extract_if(.., is_doubted).collect();
+            if !doubted.is_empty() {
+                self.copying.on_absence(doubted, &self.applied, cx.now);
+            }
         }
         self.report_expired(&keys, cx);
         for key in keys {

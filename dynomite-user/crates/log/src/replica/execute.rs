@@ -65,7 +65,7 @@ impl Replica {
                 && !watching::awaits_calls(flight, &job.call)
                 && match flushed {
                     Some(_) => flight.jobs.is_empty(),
-                    // memcached takes the whole flush, or delays or refuses it.
+                    // Any other flush is one that memcached delays or refuses.
                     None if cx.settings.has_memcached() => flight.requests.iter().sum::<u32>() < COMMANDS_MAX as u32,
                     None => {
                         !job.call.has_flush || cx.is_alone || flight.write_error.is_some() || self.knows_keys(flight)

@@ -33,6 +33,9 @@ const KEYS_MAX: usize = 1000;
 /// All requests wait for a flush, so its steps are as long as a datastore takes a few milliseconds for.
 const STEP: &[u8] = b"5000";
 
+/// So many items of memcached are deleted one by one in a fraction of a second.
+const ITEMS_MAX: i64 = 20_000;
+
 #[derive(Clone)]
 pub struct Listing {
     /// The entry with the flush. `None`: a call waits for the list.
@@ -44,6 +47,15 @@ pub struct Listing {
     keys: Vec<Bytes>,
     /// The list leaves out the keys that later effects have computed.
     spared: BTreeSet<Bytes>,
+    shortcut: Option<Shortcut>,
+}
+
+/// The steps with which memcached's own flush leaves only a few items to the list.
+#[derive(Clone, Copy)]
+enum Shortcut {
+    /// That flush also deletes the items of other shards, so it is used only if deleting them one by one would be an outage.
+    Count,
+    Flush,
 }
 
 impl Listing {
@@ -69,7 +81,7 @@ pub fn flushed_by(request: &Request<'_>, selected: Database, view: &View) -> Opt
 pub fn logged_first(call: &Call, view: &View) -> Option<Vec<Database>> {
     let mut all = Vec::new();
     each_request(
-        if call.has_flush && !view.is_alone && call.guards.is_empty() { &call.frames } else { &[] },
+        if call.has_flush && !view.can_flush_at_once() && call.guards.is_empty() { &call.frames } else { &[] },
         |request| {
             all.push(flushed_by(request, call.database(), view));
         },
@@ -118,7 +130,7 @@ impl Replica {
         let is_ready = flight.listed.is_some() && flight.scripts.is_none();
         if !is_ready {
             let (doomed, keys, spared) = Default::default();
-            self.listing = Some(Listing { entry: None, doomed, cursor: Some(START), keys, spared });
+            self.listing = Some(Listing { entry: None, doomed, cursor: Some(START), keys, spared, shortcut: None });
         }
         is_ready
     }
@@ -133,10 +145,20 @@ impl Replica {
         self.cover(entry, &self.reached(&flight.applied));
         let counts = |flush: &crate::effect::Effect| self.window.flushed(flush) <= entry.stamp();
         let databases = flushes().filter(counts).map(|flush| flush.database);
-        let doomed = databases.filter(|one| !self.is_flushed_later(entry, *one) && !self.doubts_flush(entry)).collect();
+        let doomed: Vec<_> =
+            databases.filter(|one| !self.is_flushed_later(entry, *one) && !self.doubts_flush(entry)).collect();
         let spared = self.derived_after(entry, &self.reached(&flight.applied), |_| true, view);
-        self.listing =
-            Some(Listing { entry: Some(entry.clone()), doomed, cursor: Some(START), keys: Vec::new(), spared });
+        let deletes_all = !doomed.is_empty() && self.dropped_unseen_by(entry) == Dropped::Nothing;
+        let first = if view.is_alone { Shortcut::Flush } else { Shortcut::Count };
+        let shortcut = (view.settings.has_memcached() && !view.forbids_flush && deletes_all).then_some(first);
+        self.listing = Some(Listing {
+            entry: Some(entry.clone()),
+            doomed,
+            cursor: Some(START),
+            keys: Vec::new(),
+            spared,
+            shortcut,
+        });
         true
     }
 
@@ -241,11 +263,26 @@ impl Replica {
 
     /// Adds the next step of the list, if the batch writes nothing behind its readings.
     pub(super) fn plan_listing(&mut self, flight: &mut Flight, view: &View) {
-        let Some(Listing { cursor: Some(cursor), .. }) = &self.listing else { return };
+        let Some(Listing { cursor: Some(cursor), shortcut, .. }) = &mut self.listing else { return };
         if flight.jobs.is_empty() && flight.imaged.is_empty() {
+            match shortcut.take() {
+                Some(Shortcut::Count) => {
+                    flight.batch.push_words(&[b"DBSIZE"]);
+                    return flight.readings.push(Reading::DoomedItems);
+                }
+                Some(Shortcut::Flush) => {
+                    flight.batch.push_words(&[b"FLUSHDB"]);
+                    flight.readings.push(Reading::Ignored);
+                }
+                None => {}
+            }
             let scan = Scan::push(cursor, STEP, view.settings.databases, &mut flight.batch);
             flight.readings.push(Reading::Listing(scan));
         }
+    }
+
+    pub(super) fn on_items_counted(&mut self, items: Option<i64>) {
+        self.listing.iter_mut().for_each(|one| one.shortcut = (items > Some(ITEMS_MAX)).then_some(Shortcut::Flush));
     }
 
     /// Deletes the listed keys, as soon as they fill a command.

@@ -10,7 +10,7 @@ use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::time::Duration;
 
 use dynomite_base::Stat;
-use dynomite_log::memcached::{KeyLists, LIST_KEYS, is_text_key, is_token_of_log, write_meta};
+use dynomite_log::memcached::{KeyLists, LIST_KEYS, is_text_key, micros_of_token, write_meta};
 use dynomite_protocol::memcache::Words;
 use dynomite_protocol::memcache::line::unsigned;
 use dynomite_protocol::memcache::reply::is_error;
@@ -142,8 +142,10 @@ impl Comparison {
         // Only `mg` reads the other keys. Each replica that has one logs it, and the last one counts.
         let (keys, mut differing): (Vec<&Key>, Vec<&Key>) = keys.into_iter().partition(|key| is_text_key(key));
         let tokens: Vec<_> = owners.iter().map(|peer| replicas.tokens(*peer, &keys)).collect::<Result<_, _>>()?;
+        let began_at = replicas.cluster.shared().mode.generation().unwrap_or(u64::MAX);
+        let is_of_this_log = |token| micros_of_token(token) >= began_at;
         let is_old =
-            |at: &usize| tokens[own][*at].is_some() && !tokens.iter().filter_map(|all| all[*at]).any(is_token_of_log);
+            |at: &usize| tokens[own][*at].is_some() && !tokens.iter().filter_map(|all| all[*at]).any(is_of_this_log);
         let old: Vec<usize> = (0..keys.len()).filter(is_old).collect();
         for (peer, tokens) in owners.iter().zip(&tokens) {
             *self.balances.entry(*peer).or_default() += old.iter().map(|at| tokens[*at].map_or(-1, |_| 1)).sum::<i64>();
@@ -154,16 +156,17 @@ impl Comparison {
         let mut by_source = BTreeMap::<PeerId, Vec<&Key>>::new();
         for (at, key) in keys.into_iter().enumerate() {
             let all = owners.iter().zip(&digests).map(|(peer, digests)| (*peer, digests[at]));
-            let votes = all.clone().filter(|(peer, digest)| digest.is_some() || self.balances[peer] > 0);
+            let votes = all.filter(|(peer, digest)| digest.is_some() || self.balances[peer] > 0);
             let rank = |(peer, digest): &(PeerId, Digest)| {
                 (votes.clone().filter(|(_, other)| other == digest).count(), digest.is_none(), *peer == PeerId::SELF)
             };
-            if let Some((source, _)) =
-                votes.clone().max_by_key(rank).filter(|(_, best)| all.clone().any(|(_, one)| one != *best))
-            {
-                by_source.entry(source).or_default().push(key);
-                differing.push(key);
-            }
+            votes
+                .clone()
+                .max_by_key(rank)
+                .into_iter()
+                .for_each(|(source, _)| by_source.entry(source).or_default().push(key));
+            // Equal items have different tokens.
+            differing.push(key);
         }
         by_source.remove(&PeerId::SELF);
         by_source.iter().try_for_each(|(source, keys)| replicas.copy(*source, keys))?;

@@ -198,8 +198,8 @@ impl Healer {
             return Ok(());
         }
         let (own, has_redis) = (Place::of(topology.own()), environment.settings().protocol == Protocol::Resp);
-        if wanted.heals || wanted.is_back {
-            shared.set_confirmed(false);
+        if wanted.heals || wanted.is_back || !has_redis {
+            shared.set_confirmed(!has_redis);
         }
         if has_redis {
             self.watch_datastore(environment, &own);
@@ -232,7 +232,6 @@ impl Healer {
             }
         }
         if !has_redis {
-            shared.set_confirmed(true);
             self.warmer.round(environment);
             return Ok(());
         }

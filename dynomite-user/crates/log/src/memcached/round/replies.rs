@@ -18,7 +18,7 @@ impl Awaited {
     fn expect(&self) -> Expect {
         match self {
             Awaited::Request(_, sent) => sent.expect,
-            Awaited::Touch | Awaited::Flush(_) => Expect::Line,
+            Awaited::Touch(_) | Awaited::Flush(_) => Expect::Line,
             Awaited::Count(_) | Awaited::Flushes => Expect::Stats,
             _ => Expect::Meta,
         }
@@ -55,10 +55,13 @@ impl Round {
                 Awaited::End if reply == b"MN\r\n" => self.plan_next_exchange(connection, (tokens, now), out),
                 Awaited::End => return None,
                 _ if reply == b"MN\r\n" => return None,
-                Awaited::Deletion | Awaited::Touch | Awaited::Count(_) if is_error => return None,
-                Awaited::Write(key) | Awaited::MetaTouch(key) if is_error => self.next.delete(&key),
-                Awaited::Write(_) | Awaited::Deletion | Awaited::Touch => {}
-                Awaited::MetaTouch(key) => _ = self.fetched(&key, reply),
+                Awaited::Deletion | Awaited::Touch(_) | Awaited::Count(_) if is_error => return None,
+                Awaited::Write(key) | Awaited::MetaTouch(_, key) if is_error => self.next.delete(&key),
+                Awaited::Touch(slot) | Awaited::MetaTouch(slot, _) if matches!(reply, b"NOT_FOUND\r\n" | b"EN\r\n") => {
+                    self.slots[slot] = Slot::Fixed(b":0\r\n");
+                }
+                Awaited::Write(_) | Awaited::Deletion | Awaited::Touch(_) => {}
+                Awaited::MetaTouch(_, key) => _ = self.fetched(&key, reply),
                 Awaited::Flush(slot) => {
                     (self.has_flushed, self.counts_flushes) = (true, true);
                     if is_error {
@@ -170,17 +173,25 @@ impl Round {
             b"NF" | b"EN" => self.counts_flushes = true,
             code => {
                 // A memcached without room for the markers serves on, and is rebuilt if its connection ends before it has room.
-                self.has_lost_markers |= code != b"SE";
+                if code != b"SE" {
+                    tracing::warn!("another process has written {POSITIONS}: each node needs a memcached of its own");
+                    self.has_lost_markers = true;
+                }
                 self.next.delete(POSITIONS.as_bytes());
             }
         }
         positions.token = None;
     }
 
-    fn on_flushes(&mut self, reply: &[u8], Connection { server, positions }: &mut Connection, token: u64) {
+    fn on_flushes(
+        &mut self,
+        reply: &[u8],
+        Connection { server, positions, may_be_flushing }: &mut Connection,
+        token: u64,
+    ) {
         let before = std::mem::replace(&mut server.flushes, Server::of(reply, &[]).flushes);
         // `stats reset` makes the count 0.
-        self.has_lost_markers |= !self.has_flushed && ![before, 0].contains(&server.flushes);
+        self.has_lost_markers |= !self.has_flushed && (*may_be_flushing || ![before, 0].contains(&server.flushes));
         if !self.has_lost_markers {
             self.next.delete(POSITIONS.as_bytes());
             positions.token = None;
