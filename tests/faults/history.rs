@@ -66,7 +66,7 @@ pub enum Retention {
     Writes,
     /// memcached keeps every item. Without linearizability, an increment or an append may overwrite another one.
     Items,
-    /// The same, but several datastores have lost their items, so any item may be missing.
+    /// The same, but after the faults of this scenario any item may be missing.
     Nothing,
 }
 

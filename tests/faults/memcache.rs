@@ -4,7 +4,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use crate::network::connect;
+use crate::resp::connect;
 
 pub struct Item {
     pub key: String,

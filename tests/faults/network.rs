@@ -2,8 +2,7 @@
 //! the devices. So it can drop, delay or throttle them for each direction of each link, without netem or firewall rules.
 
 use std::fs::File;
-use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::Ipv4Addr;
 use std::num::NonZeroU64;
 use std::process::Command;
 use std::sync::{Arc, Mutex, mpsc};
@@ -153,15 +152,6 @@ fn delay_line(device: Arc<Iface>) -> mpsc::Sender<(Instant, Vec<u8>)> {
 
 fn on_new_thread<T: Send>(function: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| scope.spawn(function).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-}
-
-/// Opens a connection on which every step has this timeout.
-pub fn connect(address: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&address, timeout)?;
-    stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(timeout))?;
-    stream.set_write_timeout(Some(timeout))?;
-    Ok(stream)
 }
 
 #[cfg(test)]

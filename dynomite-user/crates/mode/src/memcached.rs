@@ -6,7 +6,6 @@ use std::io;
 use std::time::Duration;
 
 use dynomite_log::memcached::{POSITIONS, SERVER_QUESTIONS, Server, first_positions, write_meta};
-use dynomite_log::{FUNCTIONS, Remainder};
 use dynomite_protocol::Expect;
 use dynomite_ring::NodeState;
 use dynomite_state::Replicates;
@@ -64,16 +63,13 @@ pub fn enter(cluster: &dyn ModeEnvironment, marker: Option<[Vec<u8>; 2]>) -> io:
     delete(cluster, LEFT)
 }
 
-/// Deletes the items that the log has not delivered. A node that was cut off must not pass them on, because it may have missed
-/// later writes of them.
-pub fn delete_undelivered(cluster: &dyn ModeEnvironment, ended: &Remainder) -> io::Result<()> {
-    let keys = ended.missed.iter().flat_map(|(_, keys)| keys).flatten().filter(|key| *key != FUNCTIONS);
+pub fn delete_items<'a>(cluster: &dyn ModeEnvironment, keys: impl Iterator<Item = &'a [u8]>) -> io::Result<()> {
     let deletion = |key| {
         let mut request = Vec::new();
         write_meta("md", key, "", &mut request);
         request
     };
-    let (requests, mut datastore): (Vec<_>, _) = (keys.map(|key| deletion(key)).collect(), cluster.datastore()?);
+    let (requests, mut datastore): (Vec<_>, _) = (keys.map(deletion).collect(), cluster.datastore()?);
     requests.chunks(1000).try_for_each(|some| datastore.ask_memcached(some, Expect::Meta).map(drop))
 }
 

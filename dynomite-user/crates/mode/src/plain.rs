@@ -7,7 +7,7 @@ use std::time::Duration;
 use dynomite_log::{FUNCTIONS, Left, Remainder, Settings, Value, bare_libraries};
 use dynomite_replication::MemberJobs;
 use dynomite_replication::healing::{absence, restarts};
-use dynomite_ring::{Node, Place};
+use dynomite_ring::{Node, PeerId, Place};
 use dynomite_state::hints::written::FUNCTIONS_HINT;
 use dynomite_state::{Basis, Missed, MissingData, Replicates, Rule, UnknownCause};
 
@@ -61,6 +61,20 @@ impl ToPlain {
         }
     }
 
+    /// A memcached that was cut off may have missed later writes of the items that its log has not delivered. So it deletes
+    /// them, and its hints delete them at the other replicas.
+    fn delete_undelivered(&self, ended: &Remainder) -> io::Result<()> {
+        let missed = ended.missed.iter().flat_map(|(_, keys)| keys).flatten().map(|key| &key[..]);
+        let (keys, topology) = (missed.filter(|key| *key != FUNCTIONS), self.cluster.topology());
+        for key in keys.clone() {
+            let others = topology.owners(self.cluster.token(key)).filter(|(.., peer)| *peer != PeerId::SELF);
+            others
+                .filter_map(|(.., peer)| topology.node(peer))
+                .for_each(|node| self.add_hints(node, Some([key].into_iter())));
+        }
+        memcached::delete_items(&*self.cluster, keys)
+    }
+
     /// Lets clients and the healer go on. `ended` is what the replica of this process has left.
     pub fn begin(&self, ended: Option<&Remainder>) {
         let had_log = ended.is_some();
@@ -72,7 +86,7 @@ impl ToPlain {
             false => tracing::info!("this node uses plain replication, because {why}"),
         }
         if let Some(ended) = ended.filter(|ended| ended.is_cut_off && cluster.has_memcached())
-            && let Err(error) = memcached::delete_undelivered(cluster, ended)
+            && let Err(error) = self.delete_undelivered(ended)
         {
             tracing::warn!("this node may pass on outdated items, because memcached has not deleted them: {error}");
         }

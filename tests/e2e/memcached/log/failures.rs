@@ -82,9 +82,9 @@ fn a_node_that_was_away_serves_no_outdated_item() {
         fill(&mut client, KEYS, "old");
         until_equal(&cluster, KEYS);
         if how == "stopped" {
-            _ = cluster.members[2].node.stop()
+            _ = cluster.members[2].node.stop();
         } else {
-            cluster.members[2].node.kill()
+            cluster.members[2].node.kill();
         }
         if how == "without its position" {
             check(&mut cluster.datastores()[2], "md dyn_o_mite:log:positions", "HD|");

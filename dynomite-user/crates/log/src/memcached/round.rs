@@ -129,7 +129,7 @@ impl Exchange {
                 write_meta("touch", key, &format!(" {expiry}"), self.add(Awaited::Touch(slot)));
             }
             Some(expiry) => {
-                write_meta("mg", key, &format!(" c T{expiry}"), self.add(Awaited::MetaTouch(slot, key.clone())))
+                write_meta("mg", key, &format!(" c T{expiry}"), self.add(Awaited::MetaTouch(slot, key.clone())));
             }
         }
     }
