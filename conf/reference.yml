@@ -189,7 +189,8 @@ dyn_o_mite:
   # is down, and then takes its tokens. The option needs enable_gossip and state_directory.
   # replaces: node3.example.com
 
-  # How long a joining memcached gets copies of the items that clients read, before it serves reads.
+  # How long a joining memcached without the log gets copies of the items that clients read, before it serves
+  # reads.
   # 1 to 86400
   warm_seconds: 300
 
