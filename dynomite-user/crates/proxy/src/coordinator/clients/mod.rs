@@ -103,6 +103,8 @@ pub(crate) struct ClientState {
     pub withdrawn_at: Option<Moment>,
     /// Its blocking command, which goes on after the pause. Empty: there is none.
     pub withdrawn: Vec<u8>,
+    /// When all replicas first refused its blocking read.
+    pub refused_since: Option<Moment>,
     pub logged: LoggedClient,
     pub since: Moment,
     pub activity: Arc<Activity>,
@@ -160,6 +162,7 @@ impl Coordinator {
             taken_from: Database::FIRST,
             withdrawn_at: None,
             withdrawn: Vec::new(),
+            refused_since: None,
             logged: LoggedClient::default(),
             since: now,
             activity: Arc::new(Activity::connected(now)),

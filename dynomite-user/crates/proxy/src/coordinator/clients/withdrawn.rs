@@ -1,5 +1,5 @@
 //! Clients that wait for an element or watch keys while the node changes between the log and plain replication, or gets its
-//! first peer.
+//! first peer, and clients whose XREAD finds no readable replica.
 //!
 //! A waiting command is taken back, and is passed to the coordinator again with the rest of its time. A transaction whose keys
 //! were watched in the other mode fails, as if one of them had changed.
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 use dynomite_protocol::resp::{encode, transaction};
-use dynomite_protocol::{Keys, Request};
+use dynomite_protocol::{Fault, Keys, Request};
 
 use crate::coordinator::clients::{ClientPhase, client_mut};
 use crate::coordinator::effects::{ClientId, Effects};
@@ -21,6 +21,8 @@ use crate::coordinator::{Admission, Coordinator};
 const UNBLOCK_PERIOD: Duration = Duration::from_millis(20);
 /// A datastore may deny that command.
 const UNBLOCK_TIMEOUT: Duration = Duration::from_secs(1);
+/// A blocking read that every replica has refused is sent again after this time.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(20);
 
 /// Returns the position of a blocking command's time among its words, and the milliseconds of its unit.
 fn time_of(request: &Request<'_>) -> Option<(usize, f64)> {
@@ -97,12 +99,38 @@ impl Coordinator {
 
     /// The wait of this ticket was ended by the node and has taken nothing, so the client gets no reply yet.
     pub(crate) fn take_back(&mut self, ticket: Ticket, frame: &[u8], now: Moment, effects: &mut impl Effects) {
-        let (Some(entry), Some(request)) = (self.flight.tickets.close(ticket), request_of(frame)) else { return };
-        let ReplyTo::Client(position) = entry.reply_to else { return };
-        let Some(state) = client_mut(&mut self.clients, position.client) else { return };
+        if let Some(client) = self.keep_withdrawn(ticket, frame, now) {
+            self.resume_paused(client, now, effects);
+        }
+    }
+
+    /// Closes the ticket, and stores its command at the client, which it returns.
+    fn keep_withdrawn(&mut self, ticket: Ticket, frame: &[u8], now: Moment) -> Option<ClientId> {
+        let (entry, request) = (self.flight.tickets.close(ticket)?, request_of(frame)?);
+        let ReplyTo::Client(position) = entry.reply_to else { return None };
+        let state = client_mut(&mut self.clients, position.client)?;
         state.reply_queue.give_up_last();
         state.withdrawn = with_rest(&request, now.since(entry.started));
-        self.resume_paused(position.client, now, effects);
+        Some(position.client)
+    }
+
+    /// Returns true if the last replica has refused a blocking read, and the client can wait for a readable one. All
+    /// replicas may be unreadable for a moment. Requests in the log wait then, but XREAD BLOCK bypasses the log.
+    pub(crate) fn awaits_replica(&mut self, client: ClientId, fault: Option<Fault>, now: Moment) -> bool {
+        let (is_refused, timeout) = (fault == Some(Fault::State) && self.has_log(), self.datastore_timeout());
+        let Some(state) = client_mut(&mut self.clients, client) else { return false };
+        let since = state.refused_since.unwrap_or(now);
+        state.refused_since = (is_refused && !state.has_ended && now.since(since) < timeout).then_some(since);
+        state.refused_since.is_some()
+    }
+
+    /// Takes a refused blocking read back, and sends it again after a pause.
+    pub(crate) fn defer_wait(&mut self, ticket: Ticket, frame: &[u8], now: Moment) {
+        let client = self.keep_withdrawn(ticket, frame, now);
+        if let Some(state) = client.and_then(|client| client_mut(&mut self.clients, client)) {
+            state.phase = ClientPhase::Paused;
+            self.paused_until = self.paused_until.into_iter().chain([now + REFUSAL_PAUSE]).min();
+        }
     }
 
     /// Lets a client go on, with its command that was taken back if it has one.
@@ -127,7 +155,36 @@ impl Coordinator {
 
 #[cfg(test)]
 mod tests {
+    use dynomite_ring::ConsistencyLevel;
+
     use super::*;
+    use crate::coordinator::testing::Dialogue;
+
+    #[test]
+    fn a_blocking_read_waits_for_a_readable_replica_until_the_timeout() {
+        const READ: &str = "xread block 0 streams foo 0";
+        let refuse_at_both = |client: &mut Dialogue| {
+            let refusal = format!("-ERR {}", Fault::State.text());
+            assert!(client.answer_last(&refusal).ends_with(READ));
+            client.answer_last(&refusal)
+        };
+        let mut client = Dialogue::new("a/r1:1 a/r2:1", ConsistencyLevel::DcOne);
+        client.coordinator.control.replication.mode.begin_to_choose(true, Moment(0));
+        client.coordinator.control.replication.mode.choose_log(Moment(0));
+        let timeout = client.coordinator.datastore_timeout().as_millis() as u64;
+        assert!(client.ask(READ).ends_with(READ));
+        assert_eq!(refuse_at_both(&mut client), "");
+        assert_eq!(client.coordinator.wakes_at(), Some(Moment(0) + REFUSAL_PAUSE));
+        assert!(client.at(20).ends_with(READ));
+        assert_eq!(client.answer_last("*1\r\n$1\r\nv"), "=v");
+
+        client.at(timeout);
+        assert!(client.ask(READ).ends_with(READ));
+        assert_eq!(refuse_at_both(&mut client), "", "each command has its own timeout");
+        assert!(client.at(2 * timeout).ends_with(READ));
+        assert!(refuse_at_both(&mut client).contains(Fault::State.text()));
+        assert_eq!(client.coordinator.in_flight(), 0);
+    }
 
     #[test]
     fn a_command_keeps_the_rest_of_its_time() {

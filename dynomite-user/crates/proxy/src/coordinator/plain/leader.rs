@@ -265,6 +265,9 @@ impl Coordinator {
         let mut reply = reply;
         if led.is_blocking {
             let (client, frame) = (led.client, self.buffers.copy_of(&led.frame));
+            if self.awaits_replica(client, fault, now) {
+                return self.defer_wait(parent, &frame, now);
+            }
             if self.is_withdrawn(client, reply.frame) {
                 return self.take_back(parent, &frame, now, effects);
             }
