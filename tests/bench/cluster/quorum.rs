@@ -88,10 +88,14 @@ pub fn run(args: &Args) -> Result<()> {
     suite::run(args, "Three racks, dc_quorum, a client at a follower", &places, tasks)
 }
 
-/// Waits for the leader, if the nodes have the log.
+/// Waits for the leader and for the newest version of the messages, if the nodes have the log.
 pub fn until_first_leads(nodes: &[Node]) {
     if nodes[0].settings.lines.iter().any(|line| line == "replication: log") {
         until("the first node leads", || nodes[0].get("/v1/leadership").contains("\"shards_led\":1"));
+        let is_newest = |node: &Node| {
+            node.get("/metrics").contains(&format!("dynomite_log_version {}\n", node.stat("version_max")))
+        };
+        until("the log has its newest version", || nodes.iter().all(is_newest));
     }
 }
 
