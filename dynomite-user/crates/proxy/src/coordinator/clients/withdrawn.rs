@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 use dynomite_protocol::resp::{encode, transaction};
-use dynomite_protocol::{Fault, Keys, Request};
+use dynomite_protocol::{Fault, Keys, Reply, Request};
 
 use crate::coordinator::clients::{ClientPhase, client_mut};
 use crate::coordinator::effects::{ClientId, Effects};
@@ -91,6 +91,26 @@ impl Coordinator {
         is_asked
     }
 
+    /// Handles a replica's reply to a blocking command. Returns true if the node has taken the command back to repeat it.
+    pub(crate) fn repeats_wait(
+        &mut self,
+        client: ClientId,
+        ticket: Ticket,
+        frame: &[u8],
+        reply: Reply<'_>,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> bool {
+        if self.awaits_replica(client, Fault::of_reply(&reply), now) {
+            self.defer_wait(ticket, frame, now);
+        } else if self.is_withdrawn(client, reply.frame) {
+            self.take_back(ticket, frame, now, effects);
+        } else {
+            return false;
+        }
+        true
+    }
+
     /// Returns true if this reply to a blocking command is the result of its withdrawal.
     pub(crate) fn is_withdrawn(&mut self, client: ClientId, reply: &[u8]) -> bool {
         let was_asked = client_mut(&mut self.clients, client).and_then(|state| state.withdrawn_at.take()).is_some();
@@ -116,7 +136,7 @@ impl Coordinator {
 
     /// Returns true if the last replica has refused a blocking read, and the client can wait for a readable one. All
     /// replicas may be unreadable for a moment. Requests in the log wait then, but XREAD BLOCK bypasses the log.
-    pub(crate) fn awaits_replica(&mut self, client: ClientId, fault: Option<Fault>, now: Moment) -> bool {
+    fn awaits_replica(&mut self, client: ClientId, fault: Option<Fault>, now: Moment) -> bool {
         let (is_refused, timeout) = (fault == Some(Fault::State) && self.has_log(), self.datastore_timeout());
         let Some(state) = client_mut(&mut self.clients, client) else { return false };
         let since = state.refused_since.unwrap_or(now);
@@ -125,7 +145,7 @@ impl Coordinator {
     }
 
     /// Takes a refused blocking read back, and sends it again after a pause.
-    pub(crate) fn defer_wait(&mut self, ticket: Ticket, frame: &[u8], now: Moment) {
+    fn defer_wait(&mut self, ticket: Ticket, frame: &[u8], now: Moment) {
         let client = self.keep_withdrawn(ticket, frame, now);
         if let Some(state) = client.and_then(|client| client_mut(&mut self.clients, client)) {
             state.phase = ClientPhase::Paused;

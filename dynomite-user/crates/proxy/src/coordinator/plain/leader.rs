@@ -265,11 +265,8 @@ impl Coordinator {
         let mut reply = reply;
         if led.is_blocking {
             let (client, frame) = (led.client, self.buffers.copy_of(&led.frame));
-            if self.awaits_replica(client, fault, now) {
-                return self.defer_wait(parent, &frame, now);
-            }
-            if self.is_withdrawn(client, reply.frame) {
-                return self.take_back(parent, &frame, now, effects);
+            if self.repeats_wait(client, parent, &frame, reply, now, effects) {
+                return;
             }
             if led_mut(&mut self.flight.tickets, parent).is_some_and(|led| led.is_transaction) {
                 reply.frame = reply.frame.strip_prefix(b"*1\r\n").unwrap_or(reply.frame);
