@@ -33,7 +33,8 @@ pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
 fn save(args: &Args, config: &Config, rack: &str, members: &[MemberRow]) -> anyhow::Result<()> {
     let (directory, created) = (&args.directory, format!("{:.0}", jiff::Timestamp::now()));
     let mut libraries = Vec::new();
-    for (number, code) in copy::libraries(&mut copy::with_cluster(config)?)?.into_iter().enumerate() {
+    let mut cluster = copy::Source::new(copy::with_cluster(config)?, None);
+    for (number, code) in copy::libraries(&mut cluster)?.into_iter().enumerate() {
         let name = format!("library-{number}.lua");
         fs::write(directory.join(&name), code)?;
         libraries.push(name);

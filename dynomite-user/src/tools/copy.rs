@@ -1,10 +1,11 @@
 //! Copies keys and function libraries from a standalone datastore into the cluster, through the client port of one node.
 
 mod large;
+mod source;
 
 use std::collections::HashSet;
 use std::hash::BuildHasher as _;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use dynomite_base::{ConfiguredAddress, HostPort};
@@ -14,6 +15,7 @@ use dynomite_protocol::resp::dump::{self, Format, Parts};
 use dynomite_replication::Conversation;
 use dynomite_ring::Partitioner;
 
+pub use self::source::Source;
 use crate::config::{Config, DatastoreTlsOptions};
 use crate::daemon::conversation::with_server;
 
@@ -21,12 +23,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of keys in a batch adapts, so that their values have about this size.
 const BATCH_BYTES: usize = 2 << 20;
 const BATCH_KEYS_MAX: usize = 1000;
-/// A source closes an idle connection after a second at the earliest.
-const IDLE_TIME: Duration = Duration::from_millis(500);
 
 pub type Key = Vec<u8>;
-/// Opens another connection to the same process of the source.
-pub type Reopen = Box<dyn Fn() -> anyhow::Result<Conversation>>;
 
 /// Connects to the node as a client. `DYNOMITE_USER` and `DYNOMITE_PASSWORD` replace the login of `requirepass`.
 pub fn with_cluster(config: &Config) -> anyhow::Result<Conversation> {
@@ -49,7 +47,10 @@ pub fn anonymous(config: &Config, database: u32) -> Config {
 
 /// Returns the reply unless it is an error.
 pub fn receive(from: &mut Conversation) -> anyhow::Result<Vec<u8>> {
-    let frame = from.receive_frame()?;
+    unless_error(from.receive_frame()?)
+}
+
+fn unless_error(frame: Vec<u8>) -> anyhow::Result<Vec<u8>> {
     match frame.strip_prefix(b"-") {
         Some(error) => bail!("{}", String::from_utf8_lossy(error.trim_ascii_end()).escape_debug()),
         None => Ok(frame),
@@ -61,9 +62,8 @@ pub fn shown(key: &[u8]) -> String {
 }
 
 /// Returns the code of all function libraries. Redis before 7.0 has none.
-pub fn libraries(from: &mut Conversation) -> anyhow::Result<Vec<Vec<u8>>> {
-    from.send(&["FUNCTION", "LIST", "WITHCODE"])?;
-    let reply = match receive(from) {
+pub fn libraries(from: &mut Source) -> anyhow::Result<Vec<Vec<u8>>> {
+    let reply = match from.read(&[b"FUNCTION", b"LIST", b"WITHCODE"]) {
         Err(error) if error.to_string().starts_with("ERR unknown command") => return Ok(Vec::new()),
         reply => reply.context("FUNCTION LIST")?,
     };
@@ -76,14 +76,13 @@ pub fn libraries(from: &mut Conversation) -> anyhow::Result<Vec<Vec<u8>>> {
 
 /// Calls `take` with some keys at a time, until it has had all. `options` are those of SCAN.
 pub fn scan(
-    from: &mut Conversation,
+    from: &mut Source,
     options: &[&[u8]],
-    mut take: impl FnMut(&mut Conversation, Vec<Key>) -> anyhow::Result<()>,
+    mut take: impl FnMut(&mut Source, Vec<Key>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let mut cursor = b"0".to_vec();
     loop {
-        from.send(&[&[b"SCAN", &cursor[..], b"COUNT", b"1000"], options].concat())?;
-        let reply = receive(from).context("SCAN")?;
+        let reply = from.read(&[&[b"SCAN", &cursor[..], b"COUNT", b"1000"], options].concat()).context("SCAN")?;
         let mut texts = Value::of(&reply).texts().into_iter().map(<[u8]>::to_vec);
         cursor = texts.next().context("the reply to SCAN has no cursor")?;
         take(from, texts.collect())?;
@@ -94,19 +93,19 @@ pub fn scan(
 }
 
 /// Returns the replies to DUMP and to `expiry` for each key.
-fn read_values(source: &mut Conversation, keys: &[Key], expiry: &[u8]) -> anyhow::Result<Vec<[Vec<u8>; 2]>> {
-    for key in keys {
-        source.queue(&[b"DUMP", key]);
-        source.queue(&[expiry, key]);
-    }
-    source.send_queued()?;
-    let mut read = |key: &Key| receive(source).with_context(|| format!("the source does not give {}", shown(key)));
+fn read_values(source: &mut Source, keys: &[Key], expiry: &[u8]) -> anyhow::Result<Vec<[Vec<u8>; 2]>> {
+    let commands: Vec<[&[u8]; 2]> = keys.iter().flat_map(|key| [[b"DUMP", &key[..]], [expiry, key]]).collect();
+    let mut replies = source.read_all(&commands).context("the source does not give its keys")?.into_iter();
+    let mut read = |key: &Key| {
+        let reply = replies.next().expect("each command has a reply");
+        unless_error(reply).with_context(|| format!("the source does not give {}", shown(key)))
+    };
     keys.iter().map(|key| Ok([read(key)?, read(key)?])).collect()
 }
 
 /// The cluster as the receiver of keys.
 pub struct Target {
-    cluster: Conversation,
+    cluster: Source,
     partitioner: Partitioner,
     format: Option<Format>,
     batch_keys: usize,
@@ -114,8 +113,6 @@ pub struct Target {
     has_deadlines: Option<bool>,
     /// The hashes of the keys that were written. `None`: no key is ever deleted.
     written: Option<HashSet<u64>>,
-    /// The source may close its connection while the cluster takes a large key.
-    pub reopen_source: Option<Reopen>,
 }
 
 impl Target {
@@ -127,19 +124,21 @@ impl Target {
         let format = Format::of_hello(&cluster.send(&["HELLO"]).and_then(|()| cluster.receive_frame())?);
         let partitioner = config.partitioner.clone();
         Ok(Target {
-            cluster,
+            cluster: Source::new(cluster, None),
             partitioner,
             format,
             batch_keys: 8,
             has_deadlines: None,
             written: None,
-            reopen_source: None,
         })
     }
 
     /// Lets the next keys be those of this database.
     pub fn select(&mut self, database: Database) -> anyhow::Result<()> {
-        self.cluster.select(database).with_context(|| format!("the cluster refuses database {}", database.number()))
+        self.cluster
+            .conversation
+            .select(database)
+            .with_context(|| format!("the cluster refuses database {}", database.number()))
     }
 
     /// From now on a second copy of a key deletes it if the source no longer has it.
@@ -161,15 +160,16 @@ impl Target {
     }
 
     /// Deletes the copied keys that the source no longer has, for a time in which it has not reported its writes.
-    pub fn drop_deleted(&mut self, source: &mut Conversation) -> anyhow::Result<()> {
+    pub fn drop_deleted(&mut self, source: &mut Source) -> anyhow::Result<()> {
         let Some(written) = self.written.as_ref().filter(|written| !written.is_empty()) else { return Ok(()) };
         let mut gone = Vec::new();
         scan(&mut self.cluster, &[], |_, mut keys| {
             keys.retain(|key| written.contains(&written.hasher().hash_one(key)));
-            keys.iter().for_each(|key| source.queue(&[b"EXISTS", key]));
-            source.send_queued()?;
-            keys.into_iter()
-                .try_for_each(|key| receive(source).map(|reply| gone.extend((reply == b":0\r\n").then_some(key))))
+            let commands: Vec<[&[u8]; 2]> = keys.iter().map(|key| [b"EXISTS", &key[..]]).collect();
+            for (reply, key) in source.read_all(&commands)?.into_iter().zip(keys) {
+                gone.extend((unless_error(reply)? == b":0\r\n").then_some(key));
+            }
+            Ok(())
         })?;
         self.copy(source, &gone)
     }
@@ -180,45 +180,40 @@ impl Target {
             return Ok(0);
         }
         let words: Vec<&[u8]> = [&b"EXISTS"[..]].into_iter().chain(keys.iter().map(Vec::as_slice)).collect();
-        Ok(self.cluster.ask(&words).context("the cluster cannot be read")?.parse()?)
+        Ok(self.cluster.conversation.ask(&words).context("the cluster cannot be read")?.parse()?)
     }
 
     /// Loads a library, and returns its name.
     pub fn load(&mut self, code: &[u8]) -> anyhow::Result<String> {
-        self.cluster.ask(&[b"FUNCTION", &b"LOAD"[..], b"REPLACE", code]).context("the cluster refuses a library")
+        self.cluster
+            .conversation
+            .ask(&[b"FUNCTION", &b"LOAD"[..], b"REPLACE", code])
+            .context("the cluster refuses a library")
     }
 
     pub fn unload(&mut self, name: &str) -> anyhow::Result<()> {
-        self.cluster.ask(&["FUNCTION", "DELETE", name]).map(drop).context("the cluster keeps a library")
+        self.cluster.conversation.ask(&["FUNCTION", "DELETE", name]).map(drop).context("the cluster keeps a library")
     }
 
     /// Gives each key the value and the deadline that it has at the source.
-    pub fn copy(&mut self, source: &mut Conversation, mut keys: &[Key]) -> anyhow::Result<()> {
+    pub fn copy(&mut self, source: &mut Source, mut keys: &[Key]) -> anyhow::Result<()> {
         while let Some(batch) = keys.split_off(..self.batch_keys.min(keys.len())).filter(|batch| !batch.is_empty()) {
-            let began = Instant::now();
             let bytes = self.copy_batch(source, batch)?;
-            if let Some(reopen) = self.reopen_source.as_ref().filter(|_| began.elapsed() >= IDLE_TIME) {
-                *source = reopen()?;
-            }
             self.batch_keys =
                 (BATCH_BYTES * batch.len() / bytes.max(1)).min(2 * self.batch_keys).clamp(1, BATCH_KEYS_MAX);
         }
         Ok(())
     }
 
-    fn copy_batch(&mut self, source: &mut Conversation, keys: &[Key]) -> anyhow::Result<usize> {
-        let has_deadlines = *self.has_deadlines.get_or_insert_with(|| source.ask(&["PEXPIRETIME", ""]).is_ok());
+    fn copy_batch(&mut self, source: &mut Source, keys: &[Key]) -> anyhow::Result<usize> {
+        if self.has_deadlines.is_none() {
+            self.has_deadlines = Some(source.read_all(&[[&b"PEXPIRETIME"[..], b""]])?[0].starts_with(b":"));
+        }
+        let has_deadlines = self.has_deadlines == Some(true);
         let (expiry, options): (&[u8], &[&[u8]]) =
             if has_deadlines { (b"PEXPIRETIME", &[b"ABSTTL"]) } else { (b"PTTL", &[]) };
-        let mut values = read_values(source, keys, expiry);
-        // The source also counts a connection as idle while a large reply waits for its reader.
-        let is_closed = |error: &anyhow::Error| error.chain().any(<dyn std::error::Error>::is::<std::io::Error>);
-        if let Some(reopen) = self.reopen_source.as_ref().filter(|_| values.as_ref().is_err_and(is_closed)) {
-            *source = reopen()?;
-            values = read_values(source, keys, expiry);
-        }
         let (mut bytes, mut sent, mut deleted, mut large) = (0, Vec::new(), Vec::new(), Vec::new());
-        for (key, [dump, time]) in keys.iter().zip(values?) {
+        for (key, [dump, time]) in keys.iter().zip(read_values(source, keys, expiry)?) {
             bytes += dump.len();
             match (Value::of(&dump).text(), Value::of(&time).integer()) {
                 (Some(dump), Some(time @ (-1 | 1..))) => {
@@ -229,10 +224,10 @@ impl Target {
                     }
                     let time = time.max(0).to_string();
                     let expiry = [&[time.as_bytes()], options].concat();
-                    dump::replace(key, dump, &expiry, self.format, |words| self.cluster.queue(words));
+                    dump::replace(key, dump, &expiry, self.format, |words| self.cluster.conversation.queue(words));
                 }
                 _ if self.written.as_ref().is_some_and(|written| written.contains(&written.hasher().hash_one(key))) => {
-                    self.cluster.queue(&[b"DEL", key]);
+                    self.cluster.conversation.queue(&[b"DEL", key]);
                     deleted.push(key);
                 }
                 // The source reports the keys of all its databases, and the cluster may have one of that name.
@@ -240,9 +235,9 @@ impl Target {
             }
             sent.push(key);
         }
-        self.cluster.send_queued()?;
+        self.cluster.conversation.send_queued()?;
         for key in sent {
-            if let Err(error) = receive(&mut self.cluster) {
+            if let Err(error) = receive(&mut self.cluster.conversation) {
                 let is_of_format = error.to_string().contains("payload version");
                 let advice = if is_of_format {
                     " until its datastores have the source's version, or you use a node with the oldest one"
@@ -257,7 +252,7 @@ impl Target {
         }
         for (key, dump, time) in large {
             let expiry = (time > 0).then_some((if has_deadlines { "PEXPIREAT" } else { "PEXPIRE" }, time));
-            large::write(&mut self.cluster, &self.partitioner, (key, &dump), expiry)
+            large::write(&mut self.cluster.conversation, &self.partitioner, (key, &dump), expiry)
                 .with_context(|| format!("the cluster does not take {}", shown(key)))?;
         }
         Ok(bytes)

@@ -12,13 +12,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use dynomite_base::{ConfiguredAddress, HostPort};
+use dynomite_log::Value;
 use dynomite_protocol::Database;
 use dynomite_protocol::resp::info_fields;
 use dynomite_replication::Conversation;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::reports::{Interruption, POLL_PERIOD, Reports, Written, follow};
-use super::copy::{self, Key, TIMEOUT, Target};
+use super::copy::{self, Key, Source, TIMEOUT, Target};
 use super::say;
 use crate::admin::decoded;
 use crate::config::Config;
@@ -46,7 +47,7 @@ pub struct Args {
 
 /// A connection counts as lost if the source answers nothing for so long.
 const SILENCE: Duration = Duration::from_secs(30);
-/// The interval for INFO, which also keeps the source from closing an idle connection.
+/// The interval for INFO.
 const LOOK_PERIOD: Duration = Duration::from_millis(250);
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 /// The import fails after so many attempts in a row that could not connect, or that broke off during their copy.
@@ -120,9 +121,8 @@ fn is_linked(info: &str) -> bool {
 }
 
 /// Returns the source's count of SWAPDB, which changes all keys without a report.
-fn swaps(source: &mut Conversation) -> anyhow::Result<Option<String>> {
-    let counts = source.ask(&["INFO", "commandstats"]).context("the source refuses INFO")?;
-    Ok(info_fields::value_of(&counts, "cmdstat_swapdb"))
+fn swaps(source: &mut Source) -> anyhow::Result<Option<String>> {
+    Ok(info_fields::value_of(&source.info("commandstats")?, "cmdstat_swapdb"))
 }
 
 impl Import<'_> {
@@ -130,14 +130,29 @@ impl Import<'_> {
         with_server(&self.client, &self.address, timeout).with_context(|| format!("the source at {}", self.address))
     }
 
+    fn open_source(&self) -> anyhow::Result<Source> {
+        let process_of = |source: &mut Conversation| {
+            source.ask(&["INFO", "server"]).map(|info| info_fields::value_of(&info, "run_id"))
+        };
+        let (mut first, client, address) = (self.connect(TIMEOUT)?, self.client.clone(), self.address.clone());
+        let process = process_of(&mut first)?;
+        let reopen = move || {
+            let mut source = with_server(&client, &address, TIMEOUT)?;
+            // A cursor of SCAN means nothing to another process.
+            ensure!(process_of(&mut source)? == process, Interruption("the source has restarted"));
+            Ok(source)
+        };
+        Ok(Source::new(first, Some(Box::new(reopen))))
+    }
+
     /// Makes the cluster equal to the source, and keeps it so until the operator ends the import.
     fn attempt(&mut self) -> anyhow::Result<()> {
-        let mut source = self.connect(TIMEOUT)?;
+        let mut source = self.open_source()?;
         let reports = (!self.args.once).then(|| follow(self.connect(SILENCE)?)).transpose()?;
         let (swaps_before, mut written) = (swaps(&mut source)?, Written::default());
         let copied = self.copy_all(&mut source, reports.as_ref(), &mut written)?;
         let Some(reports) = reports else {
-            ensure!(is_linked(&source.ask(&["INFO", "replication"])?), LINK_DOWN);
+            ensure!(is_linked(&source.info("replication")?), LINK_DOWN);
             say!("{copied} keys are imported.");
             return Ok(());
         };
@@ -145,7 +160,7 @@ impl Import<'_> {
         let is_ending = self.is_ending.take().map_or_else(on_signal, Ok)?;
         self.is_ending = Some(is_ending.clone());
         say!("{copied} keys are copied. To switch over, stop the source's writers, then press Ctrl-C.");
-        let check_swaps = |source: &mut Conversation| {
+        let check_swaps = |source: &mut Source| {
             ensure!(
                 swaps(source)? == swaps_before,
                 Interruption("the source has executed SWAPDB, or reset its statistics")
@@ -167,11 +182,12 @@ impl Import<'_> {
     /// Returns the number of keys.
     fn copy_all(
         &mut self,
-        source: &mut Conversation,
+        source: &mut Source,
         reports: Option<&Reports>,
         written: &mut Written,
     ) -> anyhow::Result<usize> {
-        let (total, info) = (source.ask(&["DBSIZE"])?.parse::<usize>()?, source.ask(&["INFO"])?);
+        let total = Value::of(&source.read(&[b"DBSIZE"])?).integer().context("DBSIZE returns no number")? as usize;
+        let info = source.info("default")?;
         ensure!(is_linked(&info), LINK_DOWN);
         let process = info_fields::value_of(&info, "run_id");
         // The cluster may have the only copy now.
@@ -180,15 +196,7 @@ impl Import<'_> {
             self.process.is_none() || process == self.process || 2 * total >= had,
             "the source has restarted with {total} of its {had} keys, and the cluster keeps all of them"
         );
-        (self.process, self.failures.1) = (process.clone(), self.failures.1 + 1);
-        let (client, address) = (self.client.clone(), self.address.clone());
-        self.target.reopen_source = Some(Box::new(move || {
-            let mut source = with_server(&client, &address, TIMEOUT)?;
-            // A cursor of SCAN means nothing to another process.
-            let is_same = info_fields::value_of(&source.ask(&["INFO", "server"])?, "run_id") == process;
-            ensure!(is_same, Interruption("the source has restarted"));
-            Ok(source)
-        }));
+        (self.process, self.failures.1) = (process, self.failures.1 + 1);
         self.target.drop_deleted(source)?;
         self.copy_libraries(source)?;
         let (mut copied, mut progress) = (0, Progress::new());
@@ -204,10 +212,10 @@ impl Import<'_> {
     /// Copies written keys until the operator ends the import.
     fn keep_up(
         &mut self,
-        source: &mut Conversation,
+        source: &mut Source,
         (reports, mut written): (&Reports, Written),
         is_ending: &AtomicBool,
-        check: impl Fn(&mut Conversation) -> anyhow::Result<()>,
+        check: impl Fn(&mut Source) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let (mut progress, mut looked_at, mut signalled_at, mut ends_at) =
             (Progress::new(), Instant::now(), None, None);
@@ -232,7 +240,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    fn copy_libraries(&mut self, source: &mut Conversation) -> anyhow::Result<()> {
+    fn copy_libraries(&mut self, source: &mut Source) -> anyhow::Result<()> {
         let mut present = HashSet::new();
         for code in copy::libraries(source)? {
             let name = self.target.load(&code)?;
@@ -249,8 +257,8 @@ impl Import<'_> {
 
 /// Returns true if the source has the writes until `since`. A replica must have heard its primary after that, because a link can
 /// be dead for a minute before it counts as down.
-fn has_last_writes(source: &mut Conversation, since: Instant) -> anyhow::Result<bool> {
-    let info = source.ask(&["INFO", "replication"])?;
+fn has_last_writes(source: &mut Source, since: Instant) -> anyhow::Result<bool> {
+    let info = source.info("replication")?;
     ensure!(is_linked(&info), LINK_DOWN);
     let silence =
         info_fields::value_of(&info, "master_last_io_seconds_ago").and_then(|seconds| seconds.parse::<u64>().ok());

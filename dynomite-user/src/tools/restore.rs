@@ -6,10 +6,9 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow, ensure};
 use dynomite_protocol::Database;
-use dynomite_replication::Conversation;
 use dynomite_ring::{HashKind, HashTag, Partitioner};
 
-use super::copy::{self, Key, Target};
+use super::copy::{self, Key, Source, Target};
 use super::loader::{self, Loader};
 use super::manifest::{Backup, Manifest};
 use super::modules::{self, Module};
@@ -105,7 +104,7 @@ fn each_key(
     args: &Args,
     manifest: &Manifest,
     config: &Config,
-    mut take: impl FnMut(&mut Conversation, Database, &[Key]) -> anyhow::Result<()>,
+    mut take: impl FnMut(&mut Source, Database, &[Key]) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let hash: HashKind = manifest.hash.parse().map_err(|_| anyhow!("the hash {:?} is unknown", manifest.hash))?;
     let tag = manifest.hash_tag.map(|[open, close]| HashTag { open, close });
@@ -126,10 +125,11 @@ fn each_key(
     for (at, range) in manifest.ranges.iter().enumerate() {
         let program = args.server.clone().map_or_else(|| loader::program_for(&range.datastore), Ok)?;
         let client = Config { databases: Some(manifest.databases), ..copy::anonymous(config, manifest.database) };
-        let (_loader, mut source) = Loader::start(&program, &options, &args.directory.join(&range.file), &client)
+        let (_loader, conversation) = Loader::start(&program, &options, &args.directory.join(&range.file), &client)
             .with_context(|| format!("{} is from {}", range.file, range.datastore.escape_debug()))?;
-        for database in source.used_databases()? {
-            source.select(database)?;
+        let mut source = Source::new(conversation, None);
+        for database in source.conversation.used_databases()? {
+            source.conversation.select(database)?;
             copy::scan(&mut source, &[], |source, mut keys| {
                 keys.retain(|key| owner(key) == Some(at));
                 take(source, database, &keys)

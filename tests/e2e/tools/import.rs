@@ -1,5 +1,8 @@
 //! `dynomite import`.
 
+use std::io::{self, Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::thread;
 use std::time::Duration;
 
 use dynomite_tests::datastore::with_newer;
@@ -103,7 +106,7 @@ fn an_import_survives_the_ordinary_events_at_its_source() {
     }
     let before = copies();
     source.client().ask("CONFIG SET timeout 1");
-    std::thread::sleep(Duration::from_secs(3));
+    thread::sleep(Duration::from_secs(3));
     assert_eq!(copies(), before, "an idle connection was closed");
     assert!(end(import, 0).contains("The import is complete"));
 }
@@ -166,6 +169,7 @@ fn large_keys_are_imported_once_and_wrong_arguments_show_no_password() {
     assert_eq!(source.client().ask("CONFIG SET timeout 1"), Value::ok());
     let said = run(&file, &format!("{line} --once"), 0);
     assert!(said.starts_with("3 keys are imported.\n"), "{said}");
+    assert_eq!(source.client().ask("CONFIG SET timeout 0"), Value::ok());
     for line in ["HLEN k", "HMGET k field7 packed", "SCARD s", "ZRANGE z 0 -1 WITHSCORES", "PEXPIRETIME z", "TTL k"] {
         assert!(cluster.client(0).ask(line) == source.client().ask(line), "{line}");
     }
@@ -176,4 +180,42 @@ fn large_keys_are_imported_once_and_wrong_arguments_show_no_password() {
         let refused = run(&file, &format!("import {url}"), 1);
         assert!(refused.contains("the source must be redis://") && !refused.contains("secret"), "{refused}");
     }
+}
+
+/// Returns the address of a relay to the source, behind which a read of the key `slow` takes over two seconds.
+fn with_slow_key(source: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let mut server = TcpStream::connect(source).unwrap();
+            let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+            thread::spawn(move || {
+                let mut buffer = [0; 1 << 16];
+                while let Ok(count @ 1..) = client.read(&mut buffer) {
+                    let dump = "*2\r\n$4\r\nDUMP\r\n$4\r\nslow\r\n";
+                    let delayed = format!("CLIENT REPLY SKIP\r\nDEBUG SLEEP 2.1\r\n{dump}");
+                    _ = server.write_all(String::from_utf8_lossy(&buffer[..count]).replace(dump, &delayed).as_bytes());
+                }
+            });
+        }
+    });
+    address
+}
+
+#[test]
+fn a_key_whose_dump_outlasts_the_idle_timeout_of_the_source_is_imported() {
+    let Some(cluster) = Cluster::start(Shape::log(1, 2, 1)) else { return };
+    let Some(source) = Datastore::start_with(Kind::Redis, &["--enable-debug-command", "yes"]) else { return };
+    for line in ["DEBUG POPULATE 999", "SET slow value", "CONFIG SET timeout 1"] {
+        assert_eq!(source.client().ask(line), Value::ok());
+    }
+    cluster.until_led();
+    let line = format!("import redis://{} --once", with_slow_key(source.address()));
+    let said = run(&cluster.members[0].node.write_configuration(), &line, 0);
+    assert!(said.starts_with("1000 keys are imported.\n"), "{said}");
+    let mut client = cluster.client(0);
+    assert_eq!(client.ask("GET slow").text(), "value");
+    (0..999).for_each(|key| assert_eq!(client.ask(&format!("GET key:{key}")).text(), format!("value:{key}")));
 }
