@@ -7,8 +7,12 @@ use dynomite_tests::{Client, Cluster, Datastore, Node, Shape, until};
 pub const KEYS: usize = 200;
 
 fn three_racks(level: &str) -> Option<Cluster> {
+    three_racks_in(1, level)
+}
+
+fn three_racks_in(datacenters: usize, level: &str) -> Option<Cluster> {
     Cluster::start(
-        Shape::memcached(1, 3, 1)
+        Shape::memcached(datacenters, 3, 1)
             .line(&format!("write_consistency: {level}"))
             .line(&format!("read_consistency: {level}")),
     )
@@ -36,8 +40,10 @@ fn until_all_have(datastores: &mut [Client], key: usize, value: usize) {
 
 #[test]
 fn all_replicas_have_the_value_of_the_add_that_has_won() {
-    for level in ["dc_one", "dc_quorum", "dc_safe_quorum"] {
-        let Some(cluster) = three_racks(level) else { return };
+    let in_one = ["dc_one", "dc_quorum", "dc_safe_quorum"].map(|level| (1, level));
+    let in_two = ["dc_one", "dc_quorum", "dc_each_safe_quorum"].map(|level| (2, level));
+    for (datacenters, level) in in_one.into_iter().chain(in_two) {
+        let Some(cluster) = three_racks_in(datacenters, level) else { return };
         let replies = race(&cluster, |client, node, key| {
             client.memcache(&if node == 0 {
                 format!("ms k{key} 1 ME\r\n0")
@@ -63,9 +69,8 @@ fn all_replicas_have_the_value_of_the_add_that_has_won() {
 }
 
 /// A loser's increment can reach a replica before the winner's item does.
-#[test]
-fn a_counter_that_clients_create_together_has_all_increments() {
-    let Some(cluster) = three_racks("dc_quorum") else { return };
+fn create_counters_together(datacenters: usize) {
+    let Some(cluster) = three_racks_in(datacenters, "dc_quorum") else { return };
     let replies =
         race(&cluster, |client, _, key| client.memcache(&format!("add k{key} 0 0 1 noreply\r\n0\r\nincr k{key} 1")));
     let mut datastores = cluster.datastores();
@@ -75,6 +80,33 @@ fn a_counter_that_clients_create_together_has_all_increments() {
         assert_eq!(of_key, ["1", "2", "3"]);
         until_all_have(&mut datastores, key, 3);
     }
+}
+
+#[test]
+fn a_counter_that_clients_create_together_has_all_increments() {
+    create_counters_together(1);
+}
+
+#[test]
+fn another_datacenter_gets_all_increments_of_a_new_counter() {
+    create_counters_together(2);
+}
+
+#[test]
+fn another_datacenter_keeps_its_own_add_and_gets_an_item_that_it_lacks() {
+    let Some(cluster) = three_racks_in(2, "dc_quorum") else { return };
+    let (mut client, mut datastores) = (cluster.client(0), cluster.datastores());
+    for (key, holders) in [3..6, 0..3, 0..5].into_iter().enumerate() {
+        datastores[holders].iter_mut().for_each(|holder| _ = holder.memcache(&format!("set k{key} 0 0 1\r\n5")));
+    }
+    assert_eq!(client.memcache("add k0 0 0 1\r\n0"), "STORED\r\n");
+    for key in [1, 2] {
+        assert_eq!(client.memcache(&format!("add k{key} 0 0 1\r\n0")), "NOT_STORED\r\n");
+        assert_eq!(client.memcache(&format!("incr k{key} 1")), "6\r\n");
+        until_all_have(&mut datastores, key, 6);
+    }
+    until_all_have(&mut datastores[..3], 0, 0);
+    until_all_have(&mut datastores[3..], 0, 5);
 }
 
 /// The leader alone decides about a counter, and the next replica is asked about a value that the leader lacks.

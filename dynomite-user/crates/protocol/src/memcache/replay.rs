@@ -1,10 +1,14 @@
 //! The writes that memcached refuses because an item exists, or does not. In plain replication one replica executes them, and the
 //! others get only those that it has accepted. Otherwise a replica could store the value of an `add` that its client has lost.
 
-use super::commands::{self, ADD, DECR, INCR, MA, MS};
+use super::commands::{self, ADD, APPEND, DECR, INCR, MA, MS, PREPEND, REPLACE};
 use super::line::{Words, split_line};
 use super::reply::is_error;
 use crate::request::Request;
+
+fn verb(frame: &[u8]) -> Option<u16> {
+    Words::of(frame).next().and_then(commands::find).map(|row| row.command.verb.0)
+}
 
 /// Returns the letter of the mode flag of `ms`.
 fn mode(frame: &[u8]) -> Option<u8> {
@@ -29,12 +33,15 @@ pub(crate) fn is_answered_by_leader(request: &Request<'_>) -> bool {
 /// Returns true if a leader lacks the item, and the next replica may decide instead. The leader may have restarted or evicted the
 /// item, which clients still read from the others. `is_quorum`: only one replica may give out the numbers of a counter.
 pub fn is_left_to_next(frame: &[u8], reply: &[u8], is_quorum: bool) -> bool {
+    lacks_item(frame, reply) && !(is_quorum && matches!(verb(frame), Some(INCR | DECR | MA)))
+}
+
+/// Returns true if a replica has refused a conditional write because it does not have the item.
+pub fn lacks_item(frame: &[u8], reply: &[u8]) -> bool {
     is_refusal(reply)
-        && match Words::of(frame).next().and_then(commands::find).map(|row| row.command.verb.0) {
-            None | Some(ADD) => false,
+        && match verb(frame) {
             Some(MS) => mode(frame) != Some(b'E'),
-            Some(INCR | DECR | MA) => !is_quorum,
-            Some(_) => true,
+            verb => matches!(verb, Some(REPLACE | APPEND | PREPEND | INCR | DECR | MA)),
         }
 }
 
@@ -45,11 +52,12 @@ pub fn is_refusal(reply: &[u8]) -> bool {
 }
 
 /// Appends the write for the other replicas, and returns the first one's reply to it. `None`: that replica has refused the request.
-pub(crate) fn replay(request: &Request<'_>, reply: &[u8], out: &mut Vec<u8>) -> Option<Vec<u8>> {
+pub(crate) fn replay(request: &Request<'_>, reply: &[u8], keeps_add: bool, out: &mut Vec<u8>) -> Option<Vec<u8>> {
     let (text, head) = split_line(request.frame).filter(|_| !is_refusal(reply))?;
     let words = Words::of_line(&request.frame[..text]).enumerate().map(|(place, word)| {
         match (request.command.verb.0, place, word) {
-            (ADD | commands::REPLACE, 0, _) => b"set".as_slice(),
+            (ADD, ..) | (MS, _, b"ME") if keeps_add => word,
+            (ADD | REPLACE, 0, _) => b"set".as_slice(),
             (MS, 3.., b"ME" | b"MR") => b"MS",
             _ => word,
         }

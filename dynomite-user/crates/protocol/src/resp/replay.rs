@@ -50,10 +50,13 @@ pub fn is_script(request: &Request<'_>) -> bool {
     matches!(request.command.leader, Leader::Executes(Replay::Script))
 }
 
-/// Returns true if a leader helps with so many datacenters. An increment of memcached that overtakes its item on the way to another
-/// datacenter could not be repaired there, and the `add` of one datacenter would reset the counter of another.
-pub fn is_needed_among(request: &Request<'_>, datacenters: usize) -> bool {
-    is_needed(request) && (datacenters == 1 || request.command.replay() != Some(Replay::Item))
+/// Does what `replay` does, in a cluster with so many datacenters. With several, the `add` of memcached keeps its condition,
+/// because it would otherwise reset a counter that another datacenter has just created.
+pub fn replay_among(datacenters: usize, request: &Request<'_>, reply: &[u8], out: &mut Vec<u8>) -> Option<Vec<u8>> {
+    match request.command.replay() {
+        Some(Replay::Item) => memcache::replay::replay(request, reply, datacenters > 1, out),
+        _ => replay(request, reply, out),
+    }
 }
 
 /// Returns true if the request may go to a leader that has not answered an equal command for its key yet. Writes of memcached may
@@ -120,7 +123,7 @@ pub fn replay(request: &Request<'_>, reply_frame: &[u8], out: &mut Vec<u8>) -> O
     }
     let form = request.command.replay()?;
     if form == Replay::Item {
-        return memcache::replay::replay(request, reply_frame, out);
+        return memcache::replay::replay(request, reply_frame, false, out);
     }
     if form == Replay::Script {
         // A script that fails may have written before. One that is not known has not run, and one that has written cannot be killed.

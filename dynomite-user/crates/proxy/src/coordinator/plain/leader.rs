@@ -146,8 +146,7 @@ impl Coordinator {
     ) -> bool {
         // The replicas execute a script anyway, so at a quorum the first one need not be waited for: its reply is taken (`gather::by_leader`).
         let waits_for_script = || level == ConsistencyLevel::DcOne && !self.has_c_target(client, plan, effects);
-        let is_needed = plan.targets.len() > 1 && replay::is_needed_among(request, self.topology.datacenters().len());
-        is_needed && (!replay::is_script(request) || waits_for_script())
+        plan.targets.len() > 1 && replay::is_needed(request) && (!replay::is_script(request) || waits_for_script())
     }
 
     /// Sends a request to the leader of the key with this token.
@@ -290,7 +289,8 @@ impl Coordinator {
         let (client, level, mut frame, mut decoder) = (led.client, led.level, self.buffers.empty(), Decoder::default());
         let Some(request) = decoded(&led.frame, &mut decoder) else { return };
         let has_effect = !reply.is_error || replay::is_script(&request);
-        let vote = if has_effect { replay::replay(&request, reply.frame, &mut frame) } else { None };
+        let datacenters = self.topology.datacenters().len();
+        let vote = if has_effect { replay::replay_among(datacenters, &request, reply.frame, &mut frame) } else { None };
         let answer = results::answer(&request, reply.frame);
         let reply = answer.as_deref().map_or(reply, |frame| Reply { frame, is_error: frame.starts_with(b"-") });
         let answered = AtLeader::of(&request, &self.settings);

@@ -5,7 +5,7 @@ use std::cell::OnceCell;
 use std::ops::{Deref, DerefMut};
 
 use dynomite_base::{MissedWrite, Moment, Stat, Stats};
-use dynomite_protocol::memcache::replay::is_refusal;
+use dynomite_protocol::memcache::replay::{is_refusal, lacks_item};
 use dynomite_protocol::{Expect, Fault, Kind, Reply, c_peer};
 use dynomite_ring::{ConsistencyLevel, PeerId};
 use dynomite_state::PauseScope;
@@ -273,10 +273,16 @@ impl FanOut {
         let datacenter = plan.targets.get(usize::from(number)).map(|target| target.datacenter);
         let is_only_one = plan.targets.iter().filter(|target| Some(target.datacenter) == datacenter).count() == 1;
         match Fault::of_reply(&reply) {
+            // The write has overtaken its item. If it has at all replicas there, only this node knows that they differ.
+            None if is_forward && self.is_replayed && lacks_item(&self.frame, reply.frame) => {
+                missed::count_target(self.written(), number, MissedWrite::error, stats, effects);
+            }
             None => {
                 self.finds.on_reply(plan.targets.get(usize::from(number)), reply);
                 let mut applied = std::mem::take(&mut self.applied);
-                let has_failed = reply.is_error || self.is_replayed && is_refusal(reply.frame);
+                // Another datacenter keeps the item of its own `add`. Copies in both directions would lose increments.
+                let differs_from_leader = self.is_replayed && datacenter == Some(0) && is_refusal(reply.frame);
+                let has_failed = reply.is_error || differs_from_leader || lacks_item(&self.frame, reply.frame);
                 applied.on_reply(self.written(), number, has_failed, stats, effects);
                 self.applied = applied;
             }
