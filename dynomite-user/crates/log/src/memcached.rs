@@ -22,7 +22,7 @@ mod requests;
 mod round;
 mod server;
 
-pub(crate) use driver::{Driver, Received};
+pub(crate) use driver::{Driver, End, Received};
 pub use item::{OWN_KEYS, is_text_key, micros_of_token, write_meta};
 pub use key_lists::{KeyLists, LIST_KEYS};
 pub(crate) use operation::CALL;

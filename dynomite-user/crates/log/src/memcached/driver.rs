@@ -20,6 +20,9 @@ const REST: Duration = Duration::from_millis(1);
 /// See `Connection::may_be_flushing`.
 const FLUSH_TIME: Duration = Duration::from_secs(2);
 
+/// Two nodes with one memcached overwrite each other's positions many times a second.
+const WARNING_PERIOD: Duration = Duration::from_secs(60);
+
 #[derive(Default)]
 enum Stage {
     #[default]
@@ -35,6 +38,7 @@ pub struct Driver {
     tokens: Tokens,
     rests_until: Moment,
     flushes_until: Moment,
+    warns_at: Moment,
     pub lists: KeyLists,
 }
 
@@ -44,10 +48,15 @@ pub struct Received {
     pub used: usize,
     /// The replies of each batch that is complete.
     pub batches: Vec<Vec<u8>>,
-    /// Why this memcached cannot have the log.
-    pub refusal: Option<String>,
     /// The connection must be closed after those replies.
-    pub is_broken: bool,
+    pub end: Option<End>,
+}
+
+pub enum End {
+    /// The log must read its positions again.
+    Reconnect,
+    /// This memcached cannot have the log, for this reason.
+    Refusal(String),
 }
 
 impl Driver {
@@ -98,7 +107,7 @@ impl Driver {
         };
         received.unwrap_or_else(|| {
             tracing::warn!("memcached's replies do not match the commands of the log, so the log connects again");
-            Received { is_broken: true, ..Received::default() }
+            Received { end: Some(End::Reconnect), ..Received::default() }
         })
     }
 
@@ -112,8 +121,8 @@ impl Driver {
             }
         }
         let server = Server::of(replies[0], replies[1]);
-        if server.refusal.is_some() {
-            return Some(Received { refusal: server.refusal, is_broken: true, ..Received::default() });
+        if let Some(why) = server.refusal {
+            return Some(Received { end: Some(End::Refusal(why)), ..Received::default() });
         }
         self.stage =
             Stage::Open(Connection { server, positions: Positions::of(replies[2]), may_be_flushing: false }, None);
@@ -126,14 +135,18 @@ impl Driver {
         let Some(round) = round.take_if(|round| round.is_complete()) else {
             return Some(Received { used, ..Received::default() });
         };
-        let (is_broken, has_work) = (round.has_lost_markers, round.has_work);
+        if round.has_other_writer && self.warns_at <= view.now {
+            self.warns_at = view.now + WARNING_PERIOD;
+            tracing::warn!("another process has written {POSITIONS}: each node needs a memcached of its own");
+        }
+        let (has_lost_markers, has_work) = (round.has_lost_markers, round.has_work);
         let (batches, awaits_list) = round.finish(&mut self.lists, view.now);
-        if is_broken && !connection.may_be_flushing {
+        if has_lost_markers && !connection.may_be_flushing {
             self.flushes_until = view.now + FLUSH_TIME;
         }
         if awaits_list && !has_work {
             self.rests_until = view.now + REST;
         }
-        (used == inbox.len()).then_some(Received { used, batches, refusal: None, is_broken })
+        (used == inbox.len()).then_some(Received { used, batches, end: has_lost_markers.then_some(End::Reconnect) })
     }
 }

@@ -101,6 +101,8 @@ pub struct Round {
     counts_flushes: bool,
     /// Another client has flushed memcached, or has replaced the markers.
     pub has_lost_markers: bool,
+    /// Another process has replaced the markers.
+    pub has_other_writer: bool,
     /// The round has calls or writes.
     pub has_work: bool,
 }

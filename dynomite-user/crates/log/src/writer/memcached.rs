@@ -1,7 +1,7 @@
 //! Puts the driver between the shards and a connection to memcached.
 
 use super::Writer;
-use crate::memcached::Received;
+use crate::memcached::{End, Received};
 use crate::shard::Shard;
 
 impl Writer {
@@ -18,19 +18,19 @@ impl Writer {
         let Some(driver) = self.memcached.as_mut().filter(|_| !self.out.closes_datastore && !inbox.is_empty()) else {
             return self.on_batch_replies(inbox);
         };
-        let Received { used, batches, refusal, is_broken } =
-            driver.receive(inbox, &self.cx, &mut self.out.to_datastore);
+        let Received { used, batches, end } = driver.receive(inbox, &self.cx, &mut self.out.to_datastore);
         let forbids_flush = driver.forbids_flush();
         if self.cx.forbids_flush != forbids_flush {
             self.set_all(|view| view.forbids_flush = forbids_flush);
         }
         batches.iter().for_each(|replies| _ = self.on_batch_replies(replies));
-        if let Some(error) = refusal.map(|why| format!("-{why}")) {
+        if let Some(End::Refusal(why)) = &end {
+            let error = format!("-{why}");
             self.each(|Shard { replica, cx, .. }| {
                 replica.iter_mut().for_each(|replica| replica.refuse_connection("", error.as_bytes(), cx));
             });
         }
-        self.out.closes_datastore |= is_broken;
+        self.out.closes_datastore |= end.is_some();
         if self.out.closes_datastore { inbox.len() } else { used }
     }
 

@@ -174,8 +174,7 @@ impl Round {
             code => {
                 // A memcached without room for the markers serves on, and is rebuilt if its connection ends before it has room.
                 if code != b"SE" {
-                    tracing::warn!("another process has written {POSITIONS}: each node needs a memcached of its own");
-                    self.has_lost_markers = true;
+                    (self.has_other_writer, self.has_lost_markers) = (true, true);
                 }
                 self.next.delete(POSITIONS.as_bytes());
             }
