@@ -2,6 +2,7 @@
 //! Owns: the task of the control thread that does both, one after the other. `cluster::membership` decides, `cluster::publish`
 //! has the order.
 
+mod consumers;
 mod environment;
 mod gossip;
 mod operator;
@@ -18,7 +19,7 @@ use dynomite_base::{Clock, Registry, Stat, Stats, epoch_millis, lock};
 use dynomite_cluster::publish::publish;
 use dynomite_cluster::seeds::list;
 use dynomite_cluster::{
-    ClaimRefusal, Consumers, MemberList, MemberReports, Membership, Observed, OperatorDecision, PeerRegistry, Resolver,
+    ClaimRefusal, MemberList, MemberReports, Membership, Observed, OperatorDecision, PeerRegistry, Resolver,
     RingKnowledge, Seed,
 };
 use dynomite_proxy::connection::peers::member;
@@ -48,8 +49,6 @@ use crate::log_writer::Inbox;
 use dynomite_replication::ranges::{fetch_range, hint_gaining};
 pub use environment::member_settings;
 
-/// How long workers may take to change to another topology, until it is published again.
-const WORKERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval for looking again at claims that had to wait, and for stamping the own entry.
 const TICK: Duration = Duration::from_secs(1);
 /// Lists of seeds that wait for the control thread. Each is complete, so one would do.
@@ -456,52 +455,6 @@ impl Cluster {
 
 pub fn epoch_seconds() -> u64 {
     epoch_millis() / 1000
-}
-
-impl Consumers for Cluster {
-    fn hold_kernel(&self) {
-        self.kernel.hold();
-    }
-
-    async fn change_workers(&self, topology: &Arc<Topology>) -> bool {
-        let (unconfirmed, mut confirmed) = mpsc::channel(1);
-        for worker in &self.workers {
-            worker.send(ControlMessage::Topology(topology.clone(), unconfirmed.clone()));
-        }
-        drop(unconfirmed);
-        // Nothing is ever sent: it ends when all senders are dropped.
-        let is_confirmed = tokio::time::timeout(WORKERS_TIMEOUT, confirmed.recv()).await.is_ok();
-        if !is_confirmed {
-            tracing::warn!("not all workers use the new members yet: the fast path waits for them");
-        }
-        self.stats.set(Stat::topology_epoch, topology.epoch());
-        is_confirmed
-    }
-
-    fn open_kernel(&self, topology: &Arc<Topology>) {
-        self.kernel.set_topology(topology.clone());
-    }
-
-    fn change_peers(&self, topology: &Arc<Topology>) {
-        self.peer_registry.set_topology(topology);
-        let hosts: BTreeSet<&str> = topology.nodes().map(|(_, node)| node.host.as_str()).collect();
-        self.resolver.keep_only(&hosts);
-    }
-
-    fn change_view(&self, topology: &Arc<Topology>) {
-        let before = self.shown().clone();
-        lock(&self.former).note(&before, topology);
-        if let Some(file) = self.members_file.as_ref().filter(|_| self.control.fence.knows_ring()) {
-            file.save(topology, &lock(&self.former));
-        }
-        *self.shown() = topology.clone();
-        lock(&self.moves).note(&before, topology);
-        self.show();
-    }
-
-    fn change_guard(&self, topology: &Arc<Topology>) {
-        self.kernel.set_members(topology);
-    }
 }
 
 impl Observed for Cluster {
