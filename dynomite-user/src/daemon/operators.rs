@@ -50,7 +50,7 @@ pub fn create_admin(
             cluster: cluster.clone(),
             seed_lists: seed_lists.clone(),
             host_name: identity.host_name.clone(),
-            has_redis: config.protocol == dynomite_protocol::Protocol::Resp && !options.embedded_datastore,
+            has_embedded_datastore: options.embedded_datastore,
             in_use: Mutex::new(in_use),
             orders,
             rotation: Mutex::default(),

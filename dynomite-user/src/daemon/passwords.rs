@@ -43,7 +43,7 @@ struct Rotation {
 /// Looks at the file on a thread of its own, because the file system and the datastore may block.
 pub fn follow(service: Arc<Reloader>) -> io::Result<()> {
     let Some(file) = service.config().password_file else { return Ok(()) };
-    let is_accepted = file.in_use().next.is_none() || !service.has_redis;
+    let is_accepted = file.in_use().next.is_none() || !service.has_redis();
     let mut rotation = Rotation { service, file, seen: None, is_accepted, retired: Vec::new() };
     rotation.report(None);
     let run = move || {
@@ -74,7 +74,7 @@ impl Rotation {
             return Ok(());
         }
         let config = self.service.config();
-        if self.service.has_redis {
+        if self.service.has_redis() {
             for password in wanted.all() {
                 self.grant(password, &in_use, &config).map_err(|error| {
                     io::Error::other(format!("the datastore does not take the new password: {error}"))
@@ -87,7 +87,7 @@ impl Rotation {
             return Err(io::Error::other(format!("the passwords stay as they were: acl_file: {why}")));
         }
         self.is_accepted = true;
-        let is_retired = |old: &&str| self.service.has_redis && wanted.all().all(|kept| kept != *old);
+        let is_retired = |old: &&str| self.service.has_redis() && wanted.all().all(|kept| kept != *old);
         self.retired.extend(in_use.all().filter(is_retired).map(str::to_owned));
         tracing::info!(
             "requirepass_file: the node accepts {} from now on",

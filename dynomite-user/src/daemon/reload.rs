@@ -37,8 +37,7 @@ pub struct Reloader {
     pub cluster: Arc<Cluster>,
     pub seed_lists: SeedLists,
     pub host_name: String,
-    /// False for memcached and for the embedded datastore.
-    pub has_redis: bool,
+    pub has_embedded_datastore: bool,
     pub in_use: Mutex<InUse>,
     pub orders: ProcessRequests,
     pub(super) rotation: SharedReport,
@@ -51,6 +50,10 @@ pub struct InUse {
 }
 
 impl Reloader {
+    pub fn has_redis(&self) -> bool {
+        !self.has_embedded_datastore && self.config().protocol == Protocol::Resp
+    }
+
     /// Returns the configuration in use.
     pub fn config(&self) -> Config {
         lock(&self.in_use).config.clone()
@@ -194,18 +197,18 @@ impl Service for Reloader {
 
     fn datastore(&self) -> Result<api::Datastore, String> {
         let config = self.config();
-        if config.protocol == Protocol::Memcache && self.control.replication.mode.has_log() {
+        if self.has_embedded_datastore {
+            return Err("this node has no Redis or memcached".to_owned());
+        }
+        if config.protocol == Protocol::Memcache {
             let replies = conversation::with_datastore(&config, &config.datastore.address)
                 .and_then(|mut datastore| datastore.ask_memcached(&SERVER_QUESTIONS.map(Vec::from), Expect::Stats))
                 .map_err(|error| format!("the datastore does not answer: {error}"))?;
             let Server { items, bytes: [memory_bytes, memory_bytes_max], evicts, .. } =
                 Server::of(&replies[0], &replies[1]);
             // One item has the log's positions.
-            let keys = items.saturating_sub(1);
+            let keys = items.saturating_sub(self.control.replication.mode.has_log().into());
             return Ok(api::Datastore { keys, memory_bytes, memory_bytes_max, evicts, memory_bytes_at_start: 0 });
-        }
-        if !self.has_redis {
-            return Err("this node has no Redis".to_owned());
         }
         let ask = || {
             let mut datastore = conversation::with_datastore(&config, &config.datastore.address)?;

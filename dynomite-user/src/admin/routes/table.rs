@@ -69,7 +69,7 @@ pub static ROUTES: &[HttpRoute] = &[
         effect: Effect::Read,
         is_private: false,
         parameters: &[],
-        help: "the keys and the memory of this node's Redis",
+        help: "the keys and the memory of this node's datastore",
         handler: Handler::Later(v1::datastore),
     },
     HttpRoute {

@@ -12,6 +12,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use dynomite_base::{Stat, Stats, lock};
+use dynomite_protocol::Protocol;
 use dynomite_state::hints::hint_log;
 use dynomite_state::{HintLimits, Hints, ReplicationState};
 
@@ -82,10 +83,13 @@ fn keep(config: &Config, shared: &Arc<ReplicationState>, stats: Arc<Stats>) -> i
                 return Ok(None);
             }
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => tracing::info!(
-            "{} is new: if this node had hints before, they are lost, and 'dynomite admin repair' finds what replicas lack",
-            path.display()
-        ),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let advice = match config.protocol {
+                Protocol::Resp => ", and 'dynomite admin repair' finds what replicas lack",
+                Protocol::Memcache => "",
+            };
+            tracing::info!("{} is new: if this node had hints before, they are lost{advice}", path.display());
+        }
         Err(error) => tracing::warn!("{}: {error}: it is not known which writes replicas have missed", path.display()),
     }
     if let Some(directory) = path.parent() {

@@ -44,6 +44,8 @@ fn a_cluster_leaves_the_log_and_returns_under_load_and_its_older_items_become_eq
         cluster.until_led();
         until("all nodes have compared", || cluster.members.iter().all(|one| one.node.log().contains("has compared")));
     });
+    let status = run(&cluster.members[1].node.write_configuration(), "admin status", 0);
+    assert!(status.contains(" differed, 0 undecided"), "{status}");
     for datastore in &mut datastores {
         until("the majority has won", || {
             count_with(datastore, KEYS, "v") == KEYS
@@ -64,6 +66,7 @@ fn an_unsuited_memcached_keeps_the_cluster_plain_and_is_warmed_after_its_replace
     fill(&mut cluster.client(1), KEYS, "v");
     let file = cluster.members[1].node.write_configuration();
     until("the status says why", || run(&file, "admin status", 0).contains("no_lru_crawler"));
+    assert!(cluster.members[0].node.get("/v1/datastore").contains("\"memory_bytes_max\":"));
     cluster.members[0].datastore.as_mut().unwrap().restart_with(&["-o", "lru_crawler"]);
     cluster.until_led();
     until("the new memcached has all items", || count_with(&mut cluster.datastores()[0], KEYS, "v") == KEYS);

@@ -37,6 +37,8 @@ pub struct Comparison {
     cursor: String,
     /// How many of this node's items each replica has had, minus those that it has lacked.
     balances: BTreeMap<PeerId, i64>,
+    /// The items that this node has settled, and whose values have differed.
+    divergent: u64,
 }
 
 struct Replicas<'a> {
@@ -117,6 +119,8 @@ impl Comparison {
             self.cursor = next;
             cluster.sleep(Duration::from_secs(keys.len() as u64) / cluster.settings().keys_per_second.max(1));
         }
+        cluster.stats().set(Stat::keys_divergent, self.divergent);
+        cluster.stats().set(Stat::compared_at, cluster.wall_millis());
         Ok(true)
     }
 
@@ -153,6 +157,7 @@ impl Comparison {
         let is_first = |at: &usize| tokens[..own].iter().all(|all| all[*at].is_none());
         let keys: Vec<&Key> = old.into_iter().filter(is_first).map(|at| keys[at]).collect();
         let digests: Vec<_> = owners.iter().map(|peer| replicas.digests(*peer, &keys)).collect::<Result<_, _>>()?;
+        let divergent = (0..keys.len()).filter(|at| digests.iter().any(|all| all[*at] != digests[own][*at])).count();
         let mut by_source = BTreeMap::<PeerId, Vec<&Key>>::new();
         for (at, key) in keys.into_iter().enumerate() {
             let all = owners.iter().zip(&digests).map(|(peer, digests)| (*peer, digests[at]));
@@ -171,6 +176,8 @@ impl Comparison {
         by_source.remove(&PeerId::SELF);
         by_source.iter().try_for_each(|(source, keys)| replicas.copy(*source, keys))?;
         replicas.cluster.stats().add(Stat::keys_healed, differing.len() as u64);
-        replicas.copy(PeerId::SELF, &differing)
+        replicas.copy(PeerId::SELF, &differing)?;
+        self.divergent += divergent as u64;
+        Ok(())
     }
 }
