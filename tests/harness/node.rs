@@ -259,6 +259,11 @@ impl Node {
         (status, body.to_string())
     }
 
+    /// Returns true if the log uses the newest version that this node knows.
+    pub fn has_newest_log(&self) -> bool {
+        self.get("/metrics").contains(&format!("dynomite_log_version {}\n", self.stat("version_max")))
+    }
+
     /// Returns a number from the stats document, at any position in it.
     #[track_caller]
     pub fn stat(&self, name: &str) -> u64 {

@@ -92,10 +92,7 @@ pub fn run(args: &Args) -> Result<()> {
 pub fn until_first_leads(nodes: &[Node]) {
     if nodes[0].settings.lines.iter().any(|line| line == "replication: log") {
         until("the first node leads", || nodes[0].get("/v1/leadership").contains("\"shards_led\":1"));
-        let is_newest = |node: &Node| {
-            node.get("/metrics").contains(&format!("dynomite_log_version {}\n", node.stat("version_max")))
-        };
-        until("the log has its newest version", || nodes.iter().all(is_newest));
+        until("the log has its newest version", || nodes.iter().all(Node::has_newest_log));
     }
 }
 

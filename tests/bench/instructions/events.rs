@@ -20,7 +20,7 @@ fn start(directory: &std::path::Path, args: &Args) -> Result<Cluster> {
     let lines = lines.map(String::from).into_iter().chain([format!("hints_directory: {}", directory.display())]);
     let shape = lines.chain(args.conf.clone()).fold(Shape::log(1, 3, 1), |shape, line| shape.line(&line));
     let cluster = Cluster::start(shape).context("this benchmark needs redis-server")?;
-    until("the log has its newest version", || !cluster.members[0].node.get("/metrics").contains("log_version 7"));
+    until("the log has its newest version", || cluster.members.iter().all(|member| member.node.has_newest_log()));
     Ok(cluster)
 }
 

@@ -145,9 +145,7 @@ fn a_long_outage_raises_the_alerts_for_lag_room_overflow_and_doubt() {
     let (mut client, file) = (cluster.client(leader), cluster.members[leader].node.write_configuration());
     assert_eq!(client.ask("SET first 1"), Value::ok());
     cluster.until_equal();
-    let has_files = |member: &Member| {
-        member.node.get("/metrics").contains(&format!("dynomite_log_version {}\n", member.node.stat("version_max")))
-    };
+    let has_files = |member: &Member| member.node.has_newest_log();
     until("the log has the version with files for an outage", || cluster.members.iter().all(has_files));
     cluster.members[absent].node.kill();
     let survivors = [leader, follower].map(|at| cluster.members[at].node.stats_address());
