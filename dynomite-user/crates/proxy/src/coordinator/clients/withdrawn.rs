@@ -134,10 +134,11 @@ impl Coordinator {
         Some(position.client)
     }
 
-    /// Returns true if the last replica has refused a blocking read, and the client can wait for a readable one. All
+    /// Returns true if the last replica cannot serve a blocking read, and the client can wait for a readable one. All
     /// replicas may be unreadable for a moment. Requests in the log wait then, but XREAD BLOCK bypasses the log.
     fn awaits_replica(&mut self, client: ClientId, fault: Option<Fault>, now: Moment) -> bool {
-        let (is_refused, timeout) = (fault == Some(Fault::State) && self.has_log(), self.datastore_timeout());
+        let is_away = matches!(fault, Some(Fault::State | Fault::DatastoreUnavailable | Fault::PeerNotConnected));
+        let (is_refused, timeout) = (is_away && self.has_log(), self.datastore_timeout());
         let Some(state) = client_mut(&mut self.clients, client) else { return false };
         let since = state.refused_since.unwrap_or(now);
         state.refused_since = (is_refused && !state.has_ended && now.since(since) < timeout).then_some(since);
@@ -182,9 +183,13 @@ mod tests {
 
     #[test]
     fn a_blocking_read_waits_for_a_readable_replica_until_the_timeout() {
+        [Fault::State, Fault::DatastoreUnavailable, Fault::PeerNotConnected].into_iter().for_each(wait_despite);
+    }
+
+    fn wait_despite(fault: Fault) {
         const READ: &str = "xread block 0 streams foo 0";
         let refuse_at_both = |client: &mut Dialogue| {
-            let refusal = format!("-ERR {}", Fault::State.text());
+            let refusal = format!("-ERR {}", fault.text());
             assert!(client.answer_last(&refusal).ends_with(READ));
             client.answer_last(&refusal)
         };
@@ -202,7 +207,7 @@ mod tests {
         assert!(client.ask(READ).ends_with(READ));
         assert_eq!(refuse_at_both(&mut client), "", "each command has its own timeout");
         assert!(client.at(2 * timeout).ends_with(READ));
-        assert!(refuse_at_both(&mut client).contains(Fault::State.text()));
+        assert!(refuse_at_both(&mut client).contains(fault.text()));
         assert_eq!(client.coordinator.in_flight(), 0);
     }
 
