@@ -109,6 +109,36 @@ fn another_datacenter_keeps_its_own_add_and_gets_an_item_that_it_lacks() {
     until_all_have(&mut datastores[3..], 0, 5);
 }
 
+#[test]
+fn all_replicas_get_the_writes_of_one_worker_in_the_same_order() {
+    let pairs = [
+        ["incr K 1", "set K 0 0 2\r\n50"],
+        ["delete K noreply\r\nadd K 0 0 2\r\n20", "delete K"],
+        ["replace K 0 0 2\r\n30", "ms K 2 q\r\n40\r\nmn"],
+        ["ms K 2 MR\r\n30", "md K q\r\nmn"],
+    ];
+    for (datacenters, level) in [(1, "dc_one"), (2, "dc_quorum")] {
+        let shape = Shape::memcached(datacenters, 3, 1).line("workers: 1").line(&format!("write_consistency: {level}"));
+        let Some(cluster) = Cluster::start(shape) else { return };
+        let (mut clients, mut datastores) = ([cluster.client(0), cluster.client(0)], cluster.datastores());
+        for (key, writes) in (0..KEYS).map(|key| format!("k{key}")).zip(pairs.iter().cycle()) {
+            assert_eq!(clients[0].memcache(&format!("set {key} 0 0 2\r\n10")), "STORED\r\n");
+            for (client, write) in clients.iter_mut().zip(writes) {
+                client.send(format!("{}\r\n", write.replace('K', &key)).as_bytes());
+            }
+            for reply in clients.each_mut().map(Client::line) {
+                assert!(!reply.contains("ERROR"), "{writes:?}: {reply}");
+            }
+        }
+        for get in (0..KEYS).map(|key| format!("get k{key}")) {
+            until(&get, || {
+                let items: Vec<String> = datastores.iter_mut().map(|datastore| datastore.memcache(&get)).collect();
+                items.iter().all(|item| *item == items[0])
+            });
+        }
+    }
+}
+
 /// The leader alone decides about a counter, and the next replica is asked about a value that the leader lacks.
 #[test]
 fn a_conditional_write_changes_all_replicas_or_none() {

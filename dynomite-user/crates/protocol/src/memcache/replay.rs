@@ -1,9 +1,10 @@
 //! The writes that memcached refuses because an item exists, or does not. In plain replication one replica executes them, and the
 //! others get only those that it has accepted. Otherwise a replica could store the value of an `add` that its client has lost.
 
-use super::commands::{self, ADD, APPEND, DECR, INCR, MA, MS, PREPEND, REPLACE};
+use super::commands::{self, ADD, APPEND, DECR, DELETE, INCR, MA, MD, MS, PREPEND, REPLACE, SET, TOUCH};
 use super::line::{Words, split_line};
 use super::reply::is_error;
+use crate::Protocol;
 use crate::request::Request;
 
 fn verb(frame: &[u8]) -> Option<u16> {
@@ -23,6 +24,12 @@ pub(crate) fn is_needed(request: &Request<'_>) -> bool {
         MA => !Words::of(request.frame).skip(2).any(|flag| flag.starts_with(b"N")),
         _ => true,
     }
+}
+
+/// Returns true for the writes that `replay` can pass on.
+pub fn changes_item(request: &Request<'_>) -> bool {
+    const VERBS: [u16; 12] = [SET, ADD, REPLACE, APPEND, PREPEND, INCR, DECR, TOUCH, DELETE, MS, MD, MA];
+    request.protocol == Protocol::Memcache && VERBS.contains(&request.command.verb.0)
 }
 
 /// Returns true if only the leader's reply is right when all replicas execute the request at once.
@@ -45,15 +52,19 @@ pub fn lacks_item(frame: &[u8], reply: &[u8]) -> bool {
         }
 }
 
-/// Returns true if the condition of a write was not met. A replica that refuses a replayed write needs a copy: it has lost the item,
-/// or the write has overtaken the item's `add`.
-pub fn is_refusal(reply: &[u8]) -> bool {
+/// Returns true if a replica has refused an `add`, or its meta form.
+pub fn has_other_item(frame: &[u8], reply: &[u8]) -> bool {
+    is_refusal(reply) && matches!((verb(frame), mode(frame)), (Some(ADD), _) | (Some(MS), Some(b'E')))
+}
+
+fn is_refusal(reply: &[u8]) -> bool {
     reply.starts_with(b"N") && matches!(Words::of(reply).next(), Some(b"NOT_STORED" | b"NOT_FOUND" | b"NS" | b"NF"))
 }
 
 /// Appends the write for the other replicas, and returns the first one's reply to it. `None`: that replica has refused the request.
 pub(crate) fn replay(request: &Request<'_>, reply: &[u8], keeps_add: bool, out: &mut Vec<u8>) -> Option<Vec<u8>> {
-    let (text, head) = split_line(request.frame).filter(|_| !is_refusal(reply))?;
+    let is_refused = lacks_item(request.frame, reply) || has_other_item(request.frame, reply);
+    let (text, head) = split_line(request.frame).filter(|_| !is_refused)?;
     let words = Words::of_line(&request.frame[..text]).enumerate().map(|(place, word)| {
         match (request.command.verb.0, place, word) {
             (ADD, ..) | (MS, _, b"ME") if keeps_add => word,
@@ -99,6 +110,16 @@ mod tests {
             assert!(replay::is_needed(&request), "{sent}");
             assert_eq!(replay::replay(&request, reply.as_bytes(), &mut out).is_none(), expected.is_empty(), "{sent}");
             assert_eq!(String::from_utf8(out).unwrap().trim_end(), expected);
+        }
+    }
+
+    #[test]
+    fn the_other_replicas_get_a_deletion_of_an_item_that_the_leader_lacks() {
+        for (frame, reply) in [("delete k\r\n", "NOT_FOUND\r\n"), ("md k q\r\n", "NF\r\n")] {
+            let (mut decoder, mut out) = (Decoder::default(), Vec::new());
+            let request = decoder.request_of(frame.as_bytes()).unwrap();
+            assert!(replay::replay_among(1, &request, reply.as_bytes(), &mut out).is_some());
+            assert_eq!(out, frame.as_bytes());
         }
     }
 

@@ -14,6 +14,7 @@ use std::sync::LazyLock;
 use super::head::{ValueHead, number};
 use super::repair::lean;
 use super::{encode, options, results, transaction};
+use crate::Protocol;
 use crate::commands::{Flags, Keys, Leader, ONE, PopFrom, Replay};
 use crate::keys::stream_options;
 use crate::memcache;
@@ -53,9 +54,9 @@ pub fn is_script(request: &Request<'_>) -> bool {
 /// Does what `replay` does, in a cluster with so many datacenters. With several, the `add` of memcached keeps its condition,
 /// because it would otherwise reset a counter that another datacenter has just created.
 pub fn replay_among(datacenters: usize, request: &Request<'_>, reply: &[u8], out: &mut Vec<u8>) -> Option<Vec<u8>> {
-    match request.command.replay() {
-        Some(Replay::Item) => memcache::replay::replay(request, reply, datacenters > 1, out),
-        _ => replay(request, reply, out),
+    match request.protocol {
+        Protocol::Memcache => memcache::replay::replay(request, reply, datacenters > 1, out),
+        Protocol::Resp => replay(request, reply, out),
     }
 }
 

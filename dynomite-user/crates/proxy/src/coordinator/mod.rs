@@ -36,6 +36,7 @@ use clients::reply_queue::BufferPool;
 use clients::request_info::Sampler;
 use clients::{ClientState, client_mut};
 use dispatch::lanes::Lanes;
+use dispatch::led_items::LedItems;
 pub use effects::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
 use plain::clocks::Clocks;
 use plan::route::RouteSettings;
@@ -94,6 +95,7 @@ pub struct Coordinator {
     /// Whether scripts with these digests only read.
     digests_read: HashMap<Sha, bool>,
     clocks: Clocks,
+    led_items: LedItems,
     /// Writes of some clients wait until then, at the latest.
     paused_until: Option<Moment>,
     /// The version of the write pauses for which they wait.
@@ -138,6 +140,7 @@ impl Coordinator {
             stats,
             clients: Vec::new(),
 
+            led_items: LedItems::default(),
             paused_until: None,
             pause_version: 0,
             pause_scope: Default::default(),

@@ -3,6 +3,7 @@
 
 pub(crate) mod from_memory;
 pub(crate) mod lanes;
+pub(super) mod led_items;
 mod log_answers;
 pub(crate) mod logged;
 pub(crate) mod messages;
@@ -121,8 +122,9 @@ impl Coordinator {
             self.flight.acknowledge_early(request);
         }
         if origin == Origin::Client
-            && self.needs_leader(client, request, &plan, level, effects)
             && let Some(token) = token
+            && (self.needs_leader(client, request, &plan, level, effects)
+                || self.led_items.precedes(request, token, &self.flight.tickets))
         {
             return self.on_led(client, request, (&plan, token, level), now, effects);
         }

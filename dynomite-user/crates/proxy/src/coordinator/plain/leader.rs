@@ -161,6 +161,7 @@ impl Coordinator {
         let candidates = self.begin_led(client, request, plan, token, effects);
         let led = LeaderRequest::new(self.buffers.copy_of(request.frame), client, level, candidates);
         if let Some(parent) = self.open_fragments(client, request, Join::Led(Box::new(led)), 1, now) {
+            self.led_items.note(request, token, parent, &self.flight.tickets);
             self.ask_leader(parent, now, effects);
         }
     }
@@ -200,7 +201,6 @@ impl Coordinator {
         let datacenters = self.topology.datacenters();
         // By name, so that every node has the same order.
         let position = datacenters.iter().filter(|datacenter| datacenter.name < datacenters[0].name).count();
-        let count = datacenters.len();
         let Some(led) = led_mut(&mut self.flight.tickets, parent) else { return };
         let Some(target) = led.candidates.get(led.tried).copied() else { return };
         led.tried += 1;
@@ -211,7 +211,7 @@ impl Coordinator {
         }
         let (client, mut frame, mut decoder) = (led.client, self.buffers.empty(), Decoder::default());
         let Some(request) = decoded(&led.frame, &mut decoder) else { return };
-        replay::first(&request, position, count, &mut frame);
+        replay::first(&request, position, datacenters.len(), &mut frame);
         let context = self.fragment_context(Some(parent), FIRST as usize, client, ConsistencyLevel::DcOne);
         if let Some(request) = decoded(&frame, &mut decoder) {
             self.dispatch(&request, Plan::of(target), None, context, now, effects);

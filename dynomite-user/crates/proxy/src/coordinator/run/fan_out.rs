@@ -5,7 +5,7 @@ use std::cell::OnceCell;
 use std::ops::{Deref, DerefMut};
 
 use dynomite_base::{MissedWrite, Moment, Stat, Stats};
-use dynomite_protocol::memcache::replay::{is_refusal, lacks_item};
+use dynomite_protocol::memcache::replay::{has_other_item, lacks_item};
 use dynomite_protocol::{Expect, Fault, Kind, Reply, c_peer};
 use dynomite_ring::{ConsistencyLevel, PeerId};
 use dynomite_state::PauseScope;
@@ -281,7 +281,8 @@ impl FanOut {
                 self.finds.on_reply(plan.targets.get(usize::from(number)), reply);
                 let mut applied = std::mem::take(&mut self.applied);
                 // Another datacenter keeps the item of its own `add`. Copies in both directions would lose increments.
-                let differs_from_leader = self.is_replayed && datacenter == Some(0) && is_refusal(reply.frame);
+                let differs_from_leader =
+                    self.is_replayed && datacenter == Some(0) && has_other_item(&self.frame, reply.frame);
                 let has_failed = reply.is_error || differs_from_leader || lacks_item(&self.frame, reply.frame);
                 applied.on_reply(self.written(), number, has_failed, stats, effects);
                 self.applied = applied;
