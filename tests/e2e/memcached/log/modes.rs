@@ -71,3 +71,17 @@ fn an_unsuited_memcached_keeps_the_cluster_plain_and_is_warmed_after_its_replace
     cluster.until_led();
     until("the new memcached has all items", || count_with(&mut cluster.datastores()[0], KEYS, "v") == KEYS);
 }
+
+#[test]
+fn one_replica_that_has_missed_the_deletion_of_most_items_does_not_bring_them_back() {
+    let Some(mut cluster) = three_racks(1, "dc_quorum") else { return };
+    restart_with_mode(&mut cluster, 2, "plain");
+    until_plain(&cluster);
+    let mut datastores = cluster.datastores();
+    for (datastore, count) in datastores.iter_mut().zip([KEYS, 10, 10]) {
+        fill(datastore, count, "v");
+    }
+    restart_with_mode(&mut cluster, 2, "auto");
+    until("all nodes have compared", || cluster.members.iter().all(|one| one.node.log().contains("has compared")));
+    until("the majority has won", || datastores.iter_mut().all(|datastore| count_with(datastore, KEYS, "v") == 10));
+}

@@ -2,7 +2,8 @@
 //! no earlier replica has. The log makes every change, so a client's write is never undone.
 //!
 //! The most common value wins, and a missing item counts as a value. A replica that lacks most items has been restarted or
-//! added, so its missing items do not count, and it gets them.
+//! added, so its missing items do not count, and it gets them. If most replicas lack them, however, the others may have missed their
+//! deletion, so all replicas vote.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -158,10 +159,11 @@ impl Comparison {
         let keys: Vec<&Key> = old.into_iter().filter(is_first).map(|at| keys[at]).collect();
         let digests: Vec<_> = owners.iter().map(|peer| replicas.digests(*peer, &keys)).collect::<Result<_, _>>()?;
         let divergent = (0..keys.len()).filter(|at| digests.iter().any(|all| all[*at] != digests[own][*at])).count();
+        let all_vote = 2 * owners.iter().filter(|peer| self.balances[peer] <= 0).count() > owners.len();
         let mut by_source = BTreeMap::<PeerId, Vec<&Key>>::new();
         for (at, key) in keys.into_iter().enumerate() {
             let all = owners.iter().zip(&digests).map(|(peer, digests)| (*peer, digests[at]));
-            let votes = all.filter(|(peer, digest)| digest.is_some() || self.balances[peer] > 0);
+            let votes = all.filter(|(peer, digest)| all_vote || digest.is_some() || self.balances[peer] > 0);
             let rank = |(peer, digest): &(PeerId, Digest)| {
                 (votes.clone().filter(|(_, other)| other == digest).count(), digest.is_none(), *peer == PeerId::SELF)
             };
