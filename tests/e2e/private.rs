@@ -466,3 +466,17 @@ fn private_connections_are_released() {
     drop(clients);
     until("all of them are given back", || connected(&|number| number < 20));
 }
+
+#[test]
+fn the_time_of_a_blocked_client_is_no_latency_of_the_datastore() {
+    let Some(datastore) = Datastore::redis() else { return };
+    let node = Node::before(&datastore);
+    let mut client = node.client();
+    let samples = || node.metric("dynomite_datastore_latency_seconds_count").unwrap();
+    assert_eq!(client.ask("SET k v"), Value::ok());
+    let before = samples();
+    for line in ["BLPOP list 0.2", "XREAD BLOCK 200 STREAMS stream $", "SET k w"] {
+        assert!(!client.ask(line).is_error(), "{line}");
+    }
+    assert_eq!(samples(), before + 1);
+}

@@ -259,9 +259,16 @@ impl Node {
         (status, body.to_string())
     }
 
+    /// Returns the first sample of a metric, whatever its labels are.
+    pub fn metric(&self, name: &str) -> Option<u64> {
+        let page = self.get("/metrics");
+        let line = page.lines().find(|line| line.split(['{', ' ']).next() == Some(name))?;
+        line.rsplit(' ').next()?.parse().ok()
+    }
+
     /// Returns true if the log uses the newest version that this node knows.
     pub fn has_newest_log(&self) -> bool {
-        self.get("/metrics").contains(&format!("dynomite_log_version {}\n", self.stat("version_max")))
+        self.metric("dynomite_log_version") == Some(self.stat("version_max"))
     }
 
     /// Returns a number from the stats document, at any position in it.

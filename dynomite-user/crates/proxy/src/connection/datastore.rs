@@ -456,7 +456,10 @@ impl<T: Transport> Datastore<T> {
         if sent.leg.is_some() {
             stats.bump(responses);
             stats.add(response_bytes, reply_bytes as u64);
-            stats.record(Histogram::server_latency, now.micros_since(sent.at));
+            // A client's own connection has its blocking commands, and may lead to another node.
+            if self.owner.is_none() {
+                stats.record(Histogram::server_latency, now.micros_since(sent.at));
+            }
         }
     }
 
