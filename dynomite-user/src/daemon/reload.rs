@@ -51,7 +51,7 @@ pub struct InUse {
 
 impl Reloader {
     pub fn has_redis(&self) -> bool {
-        !self.has_embedded_datastore && self.config().protocol == Protocol::Resp
+        !self.has_embedded_datastore && lock(&self.in_use).config.protocol == Protocol::Resp
     }
 
     /// Returns the configuration in use.

@@ -10,7 +10,7 @@ use dynomite_protocol::{Expect, Scanned};
 use super::item::{Tokens, write_fetch};
 use super::key_lists::KeyLists;
 use super::positions::{POSITIONS, Positions};
-use super::round::{Connection, Round};
+use super::round::{Connection, MarkerLoss, Round};
 use super::server::{SERVER_QUESTIONS, Server};
 use crate::view::View;
 
@@ -135,11 +135,11 @@ impl Driver {
         let Some(round) = round.take_if(|round| round.is_complete()) else {
             return Some(Received { used, ..Received::default() });
         };
-        if round.has_other_writer && self.warns_at <= view.now {
+        if round.marker_loss == Some(MarkerLoss::Replaced) && self.warns_at <= view.now {
             self.warns_at = view.now + WARNING_PERIOD;
             tracing::warn!("another process has written {POSITIONS}: each node needs a memcached of its own");
         }
-        let (has_lost_markers, has_work) = (round.has_lost_markers, round.has_work);
+        let (has_lost_markers, has_work) = (round.marker_loss.is_some(), round.has_work);
         let (batches, awaits_list) = round.finish(&mut self.lists, view.now);
         if has_lost_markers && !connection.may_be_flushing {
             self.flushes_until = view.now + FLUSH_TIME;

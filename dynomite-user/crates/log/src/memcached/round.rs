@@ -86,6 +86,13 @@ struct Exchange {
     awaited: VecDeque<Awaited>,
 }
 
+/// The way in which another client of memcached has removed the markers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum MarkerLoss {
+    Flushed,
+    Replaced,
+}
+
 #[derive(Default)]
 pub struct Round {
     slots: Vec<Slot>,
@@ -99,10 +106,7 @@ pub struct Round {
     /// The round has sent a flush itself.
     has_flushed: bool,
     counts_flushes: bool,
-    /// Another client has flushed memcached, or has replaced the markers.
-    pub has_lost_markers: bool,
-    /// Another process has replaced the markers.
-    pub has_other_writer: bool,
+    pub marker_loss: Option<MarkerLoss>,
     /// The round has calls or writes.
     pub has_work: bool,
 }

@@ -108,7 +108,11 @@ mod tests {
                 (Decoder::default(), format!("{sent}\r\n"), format!("{reply}\r\n"), Vec::new());
             let request = decoder.request_of(frame.as_bytes()).unwrap();
             assert!(replay::is_needed(&request), "{sent}");
-            assert_eq!(replay::replay(&request, reply.as_bytes(), &mut out).is_none(), expected.is_empty(), "{sent}");
+            assert_eq!(
+                replay::replay_among(1, &request, reply.as_bytes(), &mut out).is_none(),
+                expected.is_empty(),
+                "{sent}"
+            );
             assert_eq!(String::from_utf8(out).unwrap().trim_end(), expected);
         }
     }

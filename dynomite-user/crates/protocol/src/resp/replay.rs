@@ -51,7 +51,7 @@ pub fn is_script(request: &Request<'_>) -> bool {
     matches!(request.command.leader, Leader::Executes(Replay::Script))
 }
 
-/// Does what `replay` does, in a cluster with so many datacenters. With several, the `add` of memcached keeps its condition,
+/// Extends `replay` to memcached, in a cluster with so many datacenters. With several, the `add` of memcached keeps its condition,
 /// because it would otherwise reset a counter that another datacenter has just created.
 pub fn replay_among(datacenters: usize, request: &Request<'_>, reply: &[u8], out: &mut Vec<u8>) -> Option<Vec<u8>> {
     match request.protocol {
@@ -123,9 +123,6 @@ pub fn replay(request: &Request<'_>, reply_frame: &[u8], out: &mut Vec<u8>) -> O
         return transaction::replay(&results::frames_of(request)?, reply_frame, out);
     }
     let form = request.command.replay()?;
-    if form == Replay::Item {
-        return memcache::replay::replay(request, reply_frame, false, out);
-    }
     if form == Replay::Script {
         // A script that fails may have written before. One that is not known has not run, and one that has written cannot be killed.
         let has_run = !reply_frame.starts_with(b"-NOSCRIPT") && !reply_frame.starts_with(b"-ERR Script killed by user");

@@ -7,7 +7,7 @@ use dynomite_protocol::memcache::line::unsigned;
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::{Expect, Scanned};
 
-use super::{Awaited, Connection, NULL, Round, Slot};
+use super::{Awaited, Connection, MarkerLoss, NULL, Round, Slot};
 use crate::memcached::item::{self, Fetched, Item, Tokens};
 use crate::memcached::key_lists::KeyLists;
 use crate::memcached::positions::POSITIONS;
@@ -174,7 +174,7 @@ impl Round {
             code => {
                 // A memcached without room for the markers serves on, and is rebuilt if its connection ends before it has room.
                 if code != b"SE" {
-                    (self.has_other_writer, self.has_lost_markers) = (true, true);
+                    self.marker_loss = Some(MarkerLoss::Replaced);
                 }
                 self.next.delete(POSITIONS.as_bytes());
             }
@@ -190,8 +190,9 @@ impl Round {
     ) {
         let before = std::mem::replace(&mut server.flushes, Server::of(reply, &[]).flushes);
         // `stats reset` makes the count 0.
-        self.has_lost_markers |= !self.has_flushed && (*may_be_flushing || ![before, 0].contains(&server.flushes));
-        if !self.has_lost_markers {
+        let is_flushed = !self.has_flushed && (*may_be_flushing || ![before, 0].contains(&server.flushes));
+        self.marker_loss = self.marker_loss.or(is_flushed.then_some(MarkerLoss::Flushed));
+        if self.marker_loss.is_none() {
             self.next.delete(POSITIONS.as_bytes());
             positions.token = None;
             positions.write(token, self.next.add(Awaited::Positions));
@@ -206,7 +207,7 @@ impl Round {
             match slot {
                 Slot::Fixed(reply) => out.extend_from_slice(reply),
                 Slot::Made(reply) => out.extend_from_slice(&reply),
-                Slot::Field(Some(value)) if !self.has_lost_markers => encode::bulk(&value, &mut out),
+                Slot::Field(Some(value)) if self.marker_loss.is_none() => encode::bulk(&value, &mut out),
                 Slot::Field(_) => out.extend_from_slice(NULL),
                 Slot::Scan(cursor, count) => {
                     let (cursor, keys) = lists.scan(&cursor, count, now);
