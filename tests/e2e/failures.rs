@@ -251,7 +251,7 @@ fn large_replies_pass_while_others_are_served() {
     let mut neighbour = node.client();
     assert_eq!(neighbour.ask("SET small v"), Value::ok());
     assert_eq!(neighbour.ask("GET small").text(), "v");
-    assert!(client.reply() == Value::Bulk(value), "64 MB came back damaged");
+    assert_eq!(client.reply(), Value::Bulk(value));
     drop(client);
     until("memory is given back", || node.process().rss() < rss + (16 << 20));
 }
@@ -268,7 +268,7 @@ fn half_a_gigabyte_passes() {
     let value = vec![b'x'; 512 << 20];
     let rss = node.process().rss();
     assert_eq!(client.call([b"SET", b"large".as_slice(), &value]), Value::ok());
-    assert!(client.ask("GET large") == Value::Bulk(value), "512 MB came back damaged");
+    assert_eq!(client.ask("GET large"), Value::Bulk(value));
     assert_eq!(client.ask("PING").text(), "PONG");
     drop(client);
     until("memory is given back", || node.process().rss() < rss + (16 << 20));

@@ -67,7 +67,7 @@ fn a_client_that_reads_slowly_gets_everything() {
     for _ in 0..40 {
         // Other clients are served between any two parts of it.
         assert_eq!(neighbour.ask("STRLEN large").text(), "1048576");
-        assert!(client.reply() == Value::Bulk(value.clone()));
+        assert_eq!(client.reply(), Value::bulk(&value));
     }
 }
 

@@ -7,7 +7,7 @@ use dynomite_tests::resp::request;
 use dynomite_tests::until::holds_within;
 use dynomite_tests::{Datastore, Value, until};
 
-use crate::{adopted, node, verdicts};
+use crate::{adopted, node, real_or_emulated, verdicts};
 
 fn used_in_a_second(datastore: &Datastore) -> Duration {
     let before = datastore.process().cpu();
@@ -36,14 +36,15 @@ fn check(value_bytes: usize, requests: usize) {
         assert_eq!(other.ask("GET nothing"), Value::Null);
     }
     for number in 0..requests {
-        assert!(stalled.reply() == Value::Bulk(value.clone()), "reply {number} is damaged");
+        assert_eq!(stalled.reply(), Value::bulk(&value), "reply {number}");
     }
     assert_eq!(stalled.ask("GET nothing"), Value::Null);
 }
 
 #[test]
 fn twenty_megabytes() {
-    check(20 << 20, 3);
+    // All replies after the first one must reach the daemon within one `timeout`, and qemu may copy only 8 MB a second.
+    check(20 << 20, real_or_emulated(3, 2));
 }
 
 #[test]

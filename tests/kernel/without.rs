@@ -279,6 +279,6 @@ fn large_values_are_intact_whatever_the_self_test_finds() {
     let (mut client, value) = (node.client(), (0..12_000).map(|number| number.to_string()).collect::<String>());
     assert_eq!(client.call(["SET", "k", &value]), Value::ok());
     for _ in 0..50 {
-        assert!(client.ask("GET k") == Value::bulk(&value));
+        assert_eq!(client.ask("GET k"), Value::bulk(&value));
     }
 }

@@ -191,7 +191,9 @@ fn boot(vmlinuz: &Path, initrd: &Path, log: &Path, seconds: u64) -> Result<()> {
     // Emulated, not virtualized: this runs everywhere, while nested virtualization is often missing or broken. Both
     // processors run in one thread: in parallel, one of them occasionally executes an instruction that the other is
     // replacing ("Oops: int3" when a static key changes).
-    command.args(["-accel", "tcg,thread=single", "-cpu", "max", "-smp", "2", "-m", "2048", "-no-reboot"]);
+    command.args(["-accel", "tcg,thread=single", "-smp", "2", "-m", "2048", "-no-reboot"]);
+    // With ERMS, Linux and glibc copy memory with `rep movsb`, which qemu executes byte by byte.
+    command.args(["-cpu", "max,-erms"]);
     command.args(["-display", "none", "-monitor", "none", "-serial"]).arg(format!("file:{}", log.display()));
     command.arg("-kernel").arg(vmlinuz).arg("-initrd").arg(initrd);
     // On a busy host the timer misses its ticks during the check at boot, and the kernel takes it for broken.
