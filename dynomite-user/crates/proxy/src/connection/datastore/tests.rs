@@ -1,5 +1,7 @@
 //! The queue and the gauges of a datastore connection.
 
+use std::time::Duration;
+
 use dynomite_protocol::Protocol;
 
 use super::*;
