@@ -129,6 +129,31 @@ fn no_worker_reads_past_a_write_that_a_busy_datastore_has_not_executed() {
 }
 
 #[test]
+fn a_read_waits_for_slow_replicas_while_the_own_datastore_lacks_its_write() {
+    for slow_replicas in [2, 1] {
+        let lines = ["workers: 4", "write_consistency: dc_quorum", "timeout: 30000"];
+        let Some(mut cluster) = three_racks(&lines) else { return };
+        let (mut pool, mut datastores): (Vec<Client>, _) =
+            ((0..16).map(|_| cluster.client(0)).collect(), cluster.datastores());
+        pool.iter_mut().for_each(|client| assert_eq!(client.ask("GET k").text(), "old"));
+        assert_eq!(datastores[0].ask("CLIENT PAUSE 30000 WRITE"), Value::ok());
+        assert_eq!(pool[0].ask("SET k new"), Value::ok());
+        cluster.members[1 + slow_replicas..].iter_mut().for_each(|member| member.datastore.as_mut().unwrap().kill());
+        datastores[1..=slow_replicas]
+            .iter_mut()
+            .for_each(|slow| assert_eq!(slow.ask("CLIENT PAUSE 1500"), Value::ok()));
+        // The first reads find that the replicas are slow, and the later ones know it.
+        for client in &mut pool {
+            client.send(&words("GET k"));
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        // One worker reads on the connection that has the write.
+        assert_eq!(datastores[0].ask("CLIENT UNPAUSE"), Value::ok());
+        pool.iter_mut().for_each(|client| assert_eq!(client.reply().text(), "new", "{slow_replicas} slow"));
+    }
+}
+
+#[test]
 fn a_node_is_not_ready_while_its_datastore_loads() {
     let Some(mut datastore) = Datastore::start_with(
         dynomite_tests::Kind::Redis,

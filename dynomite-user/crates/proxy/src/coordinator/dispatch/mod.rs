@@ -165,6 +165,9 @@ impl Coordinator {
             is_local_quorum && token.is_some_and(|token| self.fills_second_rack(token, command.kind, effects));
         let level = if is_alone { ConsistencyLevel::DcOne } else { level };
         let mut plan = route::plan(query, &self.topology, level, origin, self.settings.route, &health);
+        if is_stale {
+            plan.defer_stale_datastore(&|peer| self.answers(peer, Kind::Read, Standing::Stalled, effects));
+        }
         // Read repair needs the replies of all replicas.
         if command.kind == Kind::Read && !self.control.switches.repairs_reads() {
             plan.defer_standbys(&|peer| self.answers(peer, command.kind, Standing::Prompt, effects));

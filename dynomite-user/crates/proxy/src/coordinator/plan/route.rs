@@ -39,12 +39,21 @@ pub struct Target {
     pub role: TargetRole,
     /// This rack forwards a write in its datacenter instead of the preselected one.
     pub is_failover: bool,
+    /// This standby may lack acknowledged writes, so it does not replace a replica that is only slow.
+    pub is_stale: bool,
 }
 
 impl Target {
     /// Executes the request, and its reply counts.
     pub(crate) fn vote(peer: PeerId, datacenter: usize) -> Target {
-        Target { peer, ask: Ask::Execute, datacenter: datacenter as u8, role: TargetRole::Vote, is_failover: false }
+        Target {
+            peer,
+            ask: Ask::Execute,
+            datacenter: datacenter as u8,
+            role: TargetRole::Vote,
+            is_failover: false,
+            is_stale: false,
+        }
     }
 }
 
@@ -189,6 +198,23 @@ impl Plan {
         }
         healthy_first(&mut self.targets, health);
         self.targets.iter_mut().skip(enough).for_each(|target| target.role = TargetRole::Standby);
+    }
+
+    /// Moves our own datastore behind the replicas of this datacenter that `may_answer` a read with one reply, even if slowly.
+    pub(crate) fn defer_stale_datastore(&mut self, may_answer: &dyn Fn(PeerId) -> bool) {
+        if self.need != Need::One || self.standby_of(0).is_none() {
+            return;
+        }
+        let near = self.in_datacenter(0).count();
+        self.targets[..near].sort_by_key(|target| match target.peer {
+            PeerId::SELF => 1,
+            peer if may_answer(peer) => 0,
+            _ => 2,
+        });
+        for (at, target) in self.targets[..near].iter_mut().enumerate() {
+            target.role = if at == 0 { TargetRole::Vote } else { TargetRole::Standby };
+            target.is_stale = target.peer == PeerId::SELF;
+        }
     }
 
     /// Returns the role of a target. A standby has the role of the target that it replaces.

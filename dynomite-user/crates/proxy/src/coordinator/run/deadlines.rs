@@ -188,8 +188,9 @@ impl Flight {
         // If all replicas are overloaded, twice as many requests would not help. And the next replica may already have
         // executed a later write of the same client, whose value this read must not return.
         let next = fan.gather.next_standby();
-        let is_stalled = next.is_some_and(|peer| self.suspects.standing(peer) >= Standing::Stalled);
-        if is_early && (is_stalled || !self.may_come_late(reply_to, cx)) {
+        let is_no_better =
+            next.is_some_and(|next| next.is_stale || self.suspects.standing(next.peer) >= Standing::Stalled);
+        if is_early && (is_no_better || !self.may_come_late(reply_to, cx)) {
             self.set_timer(ticket, Timer::Failover, cx);
             return Step::Waiting;
         }

@@ -273,6 +273,7 @@ impl Gather {
         };
         if let Some(standby) =
             self.plan.standby_of(at).filter(|standby| may_ask && self.votes[*standby] == Vote::Unasked)
+            && (self.slow.is_empty() || !self.plan.targets[standby].is_stale)
         {
             self.votes[standby] = Vote::Waiting;
             return Outcome::Ask(standby as u8);

@@ -4,7 +4,7 @@ use dynomite_protocol::Fault;
 use dynomite_ring::PeerId;
 
 use super::{Gather, GatherState, Outcome, Vote};
-use crate::coordinator::plan::route::{Need, TargetRole};
+use crate::coordinator::plan::route::{Need, Target, TargetRole};
 
 impl Gather {
     /// The replicas are slow: returns a standby to ask. A single replica counts as failed then, unless it still
@@ -18,9 +18,9 @@ impl Gather {
             let slow =
                 slow.filter(|at| self.plan.standby_of(*at).is_some_and(|standby| self.votes[standby] == Vote::Unasked));
             let Some(at) = slow else { return Outcome::Pending };
-            let outcome = self.on_fault(at as u8, self.silence_of(at));
+            (self.votes[at], self.votes[at + 1]) = (Vote::Failed(self.silence_of(at)), Vote::Waiting);
             self.slow.push(at as u8);
-            return outcome;
+            return Outcome::Ask(at as u8 + 1);
         }
         match self.votes.iter().position(|vote| *vote == Vote::Unasked) {
             Some(standby) => {
@@ -38,9 +38,9 @@ impl Gather {
     }
 
     /// Returns the standby of the first target that has not answered.
-    pub(crate) fn next_standby(&self) -> Option<PeerId> {
+    pub(crate) fn next_standby(&self) -> Option<Target> {
         let waiting = self.votes.iter().position(|vote| *vote == Vote::Waiting)?;
-        self.plan.standby_of(waiting).map(|standby| self.plan.targets[standby].peer)
+        self.plan.standby_of(waiting).map(|standby| self.plan.targets[standby])
     }
 
     /// Returns true if a standby whose reply would count was not asked yet.

@@ -38,7 +38,7 @@ fn scene<'a>(need: Need, words: &[&'a str]) -> (Scene, Vec<&'a str>) {
         };
         let datacenter = name.as_bytes()[0].saturating_sub(b'w') % 16;
         let peer = PeerId(targets.len() as u32);
-        targets.push(Target { peer, ask: Ask::Execute, datacenter, role, is_failover: false });
+        targets.push(Target { peer, ask: Ask::Execute, datacenter, role, is_failover: false, is_stale: false });
         names.push(name.to_owned());
     }
     let gather = Gather::new(Plan { targets, need }, Comparison::Whole, Vec::new());
