@@ -426,10 +426,13 @@ impl Flow {
     }
 
     /// Returns the first bytes of a reply that the kernel leaves to the daemon; nothing once `relay` has read a part of it.
-    pub fn peek_reply<'s>(&self, space: &'s mut [u8]) -> &'s [u8] {
+    /// `None`: they have not arrived yet, because the program reports a reply before TCP carries it.
+    pub fn peek_reply<'s>(&self, space: &'s mut [u8]) -> Option<&'s [u8]> {
         let is_unread = matches!(&self.stage, FlowStage::Adopted(AdoptedFlow { handed_out: HandedOut::Nothing, .. }));
-        let count = if is_unread { self.datastore.peek(space).unwrap_or(0) } else { 0 };
-        &space[..count]
+        match if is_unread { self.datastore.peek(space) } else { Ok(0) } {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => None,
+            peeked => Some(&space[..peeked.unwrap_or(0)]),
+        }
     }
 
     /// The long reply was written to the client's socket completely.

@@ -191,7 +191,9 @@ pub(in crate::event_loop) impl Worker {
 
     /// Relays the datastore's reply, as fast as the client reads it.
     fn relay(&mut self, index: usize) {
-        if self.is_refused_read(index) {
+        // A reply that arrives after this look must not be relayed unseen. It causes an event of its own.
+        let Some(is_refused) = self.is_refused_read(index) else { return };
+        if is_refused {
             return self.lose_flow(index, "the datastore refuses a read, which another replica answers");
         }
         let mut scratch = std::mem::take(&mut self.scratch);

@@ -83,12 +83,11 @@ pub(in crate::event_loop) impl Worker {
     }
 
     /// Returns true if the reply that is to be relayed is an error about the datastore's state (BUSY, LOADING), and another replica may
-    /// answer the request.
-    fn is_refused_read(&self, index: usize) -> bool {
+    /// answer the request. `None`: no reply has arrived.
+    fn is_refused_read(&self, index: usize) -> Option<bool> {
         let mut space = [0; 32];
-        let flow = self.io.clients.get(index).and_then(|client| client.adoption.flow.as_ref());
-        flow.and_then(|flow| Refusal::of(flow.peek_reply(&mut space))).is_some()
-            && self.repeatable_request(index).is_some()
+        let head = self.io.clients.get(index)?.adoption.flow.as_ref()?.peek_reply(&mut space)?;
+        Some(Refusal::of(head).is_some() && self.repeatable_request(index).is_some())
     }
 
     /// The same request, if another replica may answer it. Only its beginning is known, so `None` if it is longer.
