@@ -1,6 +1,7 @@
 //! Copies keys and function libraries from a standalone datastore into the cluster, through the client port of one node.
 
 mod large;
+pub mod retry;
 mod source;
 
 use std::collections::HashSet;

@@ -18,7 +18,8 @@ use dynomite_protocol::resp::info_fields;
 use dynomite_replication::Conversation;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::reports::{Interruption, POLL_PERIOD, Reports, Written, follow};
+use self::reports::{POLL_PERIOD, Reports, Written, follow};
+use super::copy::retry::{self, Interruption};
 use super::copy::{self, Key, Source, TIMEOUT, Target};
 use super::say;
 use crate::admin::decoded;
@@ -49,7 +50,6 @@ pub struct Args {
 const SILENCE: Duration = Duration::from_secs(30);
 /// The interval for INFO.
 const LOOK_PERIOD: Duration = Duration::from_millis(250);
-const RETRY_PERIOD: Duration = Duration::from_secs(1);
 /// The import fails after so many attempts in a row that could not connect, or that broke off during their copy.
 const CONNECTIONS_MAX: usize = 300;
 const COPIES_MAX: usize = 10;
@@ -103,13 +103,13 @@ pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
     let (mut result, mut last_reason) = (import.attempt(), String::new());
     while let Err(error) = result {
         import.failures.0 += 1;
-        if !reports::is_temporary(&error) || import.failures.0 >= CONNECTIONS_MAX || import.failures.1 >= COPIES_MAX {
+        if !retry::is_temporary(&error) || import.failures.0 >= CONNECTIONS_MAX || import.failures.1 >= COPIES_MAX {
             return Err(error.context(INCOMPLETE));
         }
         if std::mem::replace(&mut last_reason, format!("{error:#}")) != last_reason || import.failures.0 == 1 {
             say!("The import is interrupted, and compares all keys again: {last_reason}");
         }
-        std::thread::sleep(RETRY_PERIOD);
+        std::thread::sleep(retry::PERIOD);
         result = import.target.reconnect(config, database).and_then(|()| import.attempt());
     }
     Ok(())

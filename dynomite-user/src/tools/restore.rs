@@ -8,7 +8,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use dynomite_protocol::Database;
 use dynomite_ring::{HashKind, HashTag, Partitioner};
 
-use super::copy::{self, Key, Source, Target};
+use super::copy::{self, Key, Source, Target, retry};
 use super::loader::{self, Loader};
 use super::manifest::{Backup, Manifest};
 use super::modules::{self, Module};
@@ -38,13 +38,14 @@ pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
     let (mut target, mut copied, mut progress) = (Target::connect(config)?, 0, Progress::new());
     let mut write = || {
         each_key(args, &manifest, config, |source, database, batch| {
-            target.select(database)?;
-            target.copy(source, batch)?;
+            persist(&mut target, config, database, |target| target.copy(source, batch))?;
             copied += batch.len();
             progress.show(|| format!("{copied} of {keys} keys are restored"));
             Ok(())
         })?;
-        libraries.iter().try_for_each(|code| target.load(code).map(drop))
+        libraries
+            .iter()
+            .try_for_each(|code| persist(&mut target, config, Database::FIRST, |target| target.load(code).map(drop)))
     };
     write().with_context(|| format!("the restore has stopped after {copied} keys, and can be repeated"))?;
     drop(progress);
@@ -56,6 +57,26 @@ pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
         )?;
     }
     Ok(())
+}
+
+/// Executes a step in a database, and repeats it on a new connection after a temporary failure.
+fn persist<T>(
+    target: &mut Target,
+    config: &Config,
+    database: Database,
+    mut step: impl FnMut(&mut Target) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let mut is_reported = false;
+    retry::repeat(retry::is_temporary, |failure| {
+        if let Some(error) = failure {
+            if !std::mem::replace(&mut is_reported, true) {
+                say!("The restore is interrupted, and tries again: {error:#}");
+            }
+            target.reconnect(config, database)?;
+        }
+        target.select(database)?;
+        step(target)
+    })
 }
 
 /// The backup is the operator's answer to a loss of writes, so the cluster stops reporting that.
@@ -72,8 +93,8 @@ fn examine(args: &Args, config: &Config) -> anyhow::Result<(Backup, u64)> {
         Backup::load(&args.directory).with_context(|| args.directory.display().to_string())?;
     let (mut target, mut progress, mut keys, mut existing) = (Target::connect(config)?, Progress::new(), 0, 0);
     each_key(args, &manifest, config, |_, database, batch| {
-        target.select(database)?;
-        (keys, existing) = (keys + batch.len() as u64, existing + target.count(batch)?);
+        existing += persist(&mut target, config, database, |target| target.count(batch))?;
+        keys += batch.len() as u64;
         progress.show(|| format!("{keys} keys are checked"));
         Ok(())
     })?;

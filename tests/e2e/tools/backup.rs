@@ -1,11 +1,13 @@
 //! `dynomite backup` and `dynomite restore`.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::Stdio;
 
 use dynomite_tests::datastore::with_newer;
 use dynomite_tests::{Cluster, Datastore, Kind, Node, Shape, Value};
 
-use super::{fill, read_all, run};
+use super::{command, fill, read_all, run};
 
 fn start(shape: Shape, is_diskless: bool) -> Option<Cluster> {
     let cluster = Cluster::start(shape)?;
@@ -53,6 +55,35 @@ fn a_backup_is_restored_into_a_plain_cluster_of_another_shape() {
 #[test]
 fn a_backup_of_newer_datastores_is_restored_into_a_cluster_with_the_log() {
     with_newer(|| restore_into_another_shape(true, &Shape::log(1, 2, 1)));
+}
+
+#[test]
+fn a_restore_outlasts_a_lost_quorum_and_a_restart_of_its_node() {
+    let Some(mut cluster) = start(Shape::log(1, 3, 1).line("write_consistency: dc_quorum"), true) else { return };
+    fill(&mut cluster.client(0));
+    cluster.until_equal();
+    let (wanted, directory) = (read_all(&mut cluster.client(0)), tempfile::tempdir().unwrap());
+    let (path, file) = (directory.path().display(), cluster.members[0].node.write_configuration());
+    run(&file, &format!("backup {path}"), 0);
+    assert_eq!(cluster.client(0).ask("FLUSHALL"), Value::ok());
+    cluster.until_equal();
+
+    let mut restore = command(&file, &format!("restore {path}"));
+    let mut restore = restore.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(restore.stdout.take().unwrap()).lines();
+    let mut says = |text: &str| assert!(lines.any(|line| line.unwrap().contains(text)), "{text}");
+    says("It overwrites 0 keys");
+    cluster.members[1..].iter().for_each(|member| member.node.process().pause());
+    restore.stdin.take().unwrap().write_all(b"yes\n").unwrap();
+    says("The restore is interrupted, and tries again");
+    cluster.members[0].node.kill();
+    cluster.members[1..].iter().for_each(|member| member.node.process().resume());
+    cluster.members[0].node.launch();
+    says("306 keys and 1 function libraries are restored");
+    assert!(restore.wait().unwrap().success());
+    run(&file, "admin check --wait", 0);
+    cluster.until_equal();
+    assert_eq!(read_all(&mut cluster.client(1)), wanted);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use dynomite_protocol::resp::dump::Parts;
 use dynomite_replication::Conversation;
 use dynomite_ring::Partitioner;
 
-use super::{Key, receive};
+use super::{Key, receive, retry};
 
 /// The temporary name depends on the key alone, so the next run deletes what a killed one has left.
 const SUFFIX: &str = ":dynomite-copy";
@@ -29,7 +29,9 @@ pub fn write(
         send(&[b"UNLINK", &temporary])?;
         while !parts.is_at_end() {
             let words = parts.next_command(&temporary).context("its dump is damaged")?;
-            send(&words.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+            let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+            // A part may be added twice. A copy that began again after each error might never end on a busy cluster.
+            retry::repeat(retry::is_temporary_reply, |_| send(&words))?;
         }
         let is_complete = send(&[count_command, &temporary])? == format!(":{count}\r\n").as_bytes();
         ensure!(is_complete, "its copy was evicted or flushed before it was complete");

@@ -1,7 +1,6 @@
-//! The source's reports of written keys, and the failures after which an import goes on.
+//! The source's reports of written keys.
 
 use std::collections::HashSet;
-use std::io;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -9,45 +8,12 @@ use anyhow::{Context as _, bail};
 use dynomite_log::Value;
 use dynomite_replication::Conversation;
 
+use crate::tools::copy::retry::Interruption;
 use crate::tools::copy::{self, Key};
 
 pub const POLL_PERIOD: Duration = Duration::from_millis(20);
 
 pub type Reports = mpsc::Receiver<anyhow::Result<Written>>;
-
-/// An event at the source after which its reports are incomplete.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct Interruption(pub &'static str);
-
-/// The beginnings of the replies of a datastore or a node that may serve later.
-const TEMPORARY: [&str; 8] = [
-    "LOADING",
-    "BUSY ",
-    "MASTERDOWN",
-    "ERR max number of clients",
-    "ERR Dynomite: Failed",
-    "ERR Dynomite: The links",
-    "ERR Peer:",
-    "ERR Storage:",
-];
-
-/// Returns true if another attempt may succeed.
-pub fn is_temporary(error: &anyhow::Error) -> bool {
-    error.chain().any(|cause| {
-        // A refusal is a reply, so it has no kind of its own.
-        let is_lost = |error: &io::Error| {
-            error.raw_os_error().is_some()
-                || matches!(
-                    error.kind(),
-                    io::ErrorKind::UnexpectedEof | io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock
-                )
-        };
-        cause.is::<Interruption>()
-            || cause.downcast_ref().is_some_and(is_lost)
-            || TEMPORARY.iter().any(|start| cause.to_string().starts_with(start))
-    })
-}
 
 /// The keys that the source has written up to some moment.
 #[derive(Default)]
