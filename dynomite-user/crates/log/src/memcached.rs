@@ -17,6 +17,7 @@ mod driver;
 mod item;
 mod key_lists;
 mod operation;
+mod other_writer;
 mod positions;
 mod requests;
 mod round;

@@ -352,6 +352,11 @@ impl Writer {
         };
         status.obstacle = missing.map(str::to_owned).or(status.obstacle);
         status.impairment = self.impairment(status.obstacle.as_deref());
+        // The shards know only the symptoms of this cause.
+        if let Some(cause) = self.memcached.as_ref().and_then(|driver| driver.other_writer.obstacle(self.cx.now)) {
+            status.obstacle = Some(cause.to_owned());
+            status.impairment = Some(Impairment { cause: cause.to_owned(), readiness: None });
+        }
         status
     }
 

@@ -1,5 +1,6 @@
 //! The table of failures in docs/memcached.md.
 
+use dynomite_tests::site::{command, run};
 use dynomite_tests::{Cluster, until};
 
 use super::{ask_all, check, count_with, fill, items, three_racks, until_equal};
@@ -131,4 +132,28 @@ fn a_replica_that_refuses_an_item_or_a_flush_keeps_no_older_value() {
     assert_eq!(count_with(&mut strict, KEYS, "old"), KEYS - 10);
     check(&mut client, "flush_all", "OK|");
     until("the items are deleted one by one", || count_with(&mut strict, KEYS, "old") == 0);
+}
+
+#[test]
+fn a_check_names_two_nodes_that_use_the_same_memcached() {
+    let Some(mut cluster) = three_racks(1, "dc_quorum") else { return };
+    let file = cluster.members[0].node.write_configuration();
+    fill(&mut cluster.client(0), 100, "v");
+    until_equal(&cluster, 100);
+    let use_memcached = |cluster: &mut Cluster, of: usize| {
+        let server = cluster.members[of].datastore.as_ref().unwrap().server();
+        let node = &mut cluster.members[2].node;
+        node.kill();
+        node.settings.server = server;
+        node.launch();
+    };
+    use_memcached(&mut cluster, 1);
+    until("the check names both nodes", || {
+        let findings = command(&file, "admin check").output().unwrap().stdout;
+        String::from_utf8_lossy(&findings).matches("is not ready: another node uses its memcached").count() == 2
+    });
+    use_memcached(&mut cluster, 2);
+    run(&file, "admin check --wait", 0);
+    until_equal(&cluster, 100);
+    assert_eq!(count_with(&mut cluster.client(2), 100, "v"), 100);
 }

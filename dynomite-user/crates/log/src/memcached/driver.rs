@@ -9,6 +9,7 @@ use dynomite_protocol::{Expect, Scanned};
 
 use super::item::{Tokens, write_fetch};
 use super::key_lists::KeyLists;
+use super::other_writer::OtherWriter;
 use super::positions::{POSITIONS, Positions};
 use super::round::{Connection, MarkerLoss, Round};
 use super::server::{SERVER_QUESTIONS, Server};
@@ -19,9 +20,6 @@ const REST: Duration = Duration::from_millis(1);
 
 /// See `Connection::may_be_flushing`.
 const FLUSH_TIME: Duration = Duration::from_secs(2);
-
-/// Two nodes with one memcached overwrite each other's positions many times a second.
-const WARNING_PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 enum Stage {
@@ -38,7 +36,7 @@ pub struct Driver {
     tokens: Tokens,
     rests_until: Moment,
     flushes_until: Moment,
-    warns_at: Moment,
+    pub other_writer: OtherWriter,
     pub lists: KeyLists,
 }
 
@@ -135,9 +133,8 @@ impl Driver {
         let Some(round) = round.take_if(|round| round.is_complete()) else {
             return Some(Received { used, ..Received::default() });
         };
-        if round.marker_loss == Some(MarkerLoss::Replaced) && self.warns_at <= view.now {
-            self.warns_at = view.now + WARNING_PERIOD;
-            tracing::warn!("another process has written {POSITIONS}: each node needs a memcached of its own");
+        if round.marker_loss == Some(MarkerLoss::Replaced) {
+            self.other_writer.on_overwritten(view.now);
         }
         let (has_lost_markers, has_work) = (round.marker_loss.is_some(), round.has_work);
         let (batches, awaits_list) = round.finish(&mut self.lists, view.now);
