@@ -11,6 +11,7 @@ pub(crate) mod conversation;
 mod datastore_commands;
 mod datastore_name;
 pub(crate) mod departure;
+mod duplicate_file;
 mod embedded_server;
 mod flow_budget;
 mod former_members;

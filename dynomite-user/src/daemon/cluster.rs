@@ -42,7 +42,7 @@ use super::members_file::MembersFile;
 use super::moves::Moves;
 use super::ring_file::{self, RingRole};
 use super::seeds::Seeds;
-use super::{identity, members, state_file};
+use super::{duplicate_file, identity, members, state_file};
 use crate::config::Config;
 use crate::event_loop::{ControlMessage, Mailbox};
 use crate::log_writer::Inbox;
@@ -157,7 +157,8 @@ impl Cluster {
         mut received: mpsc::Receiver<ReceivedGossip>,
     ) {
         let first = membership.topology().clone();
-        let mut gossip = Gossip::new(self.clone(), self.restore_ring(&mut membership).unwrap_or(list));
+        let list = self.restore_ring(&mut membership).unwrap_or(list);
+        let mut gossip = Gossip::new(self.clone(), duplicate_file::limit_trust(&self.config, list));
         let (mut in_use, mut removals) = (first.epoch(), RemovalFollower::start(self.clone()));
         let (mut expected, mut is_range_checked) = (Vec::new(), false);
         let (mut reported, started) = (Vec::new(), Instant::now());
@@ -237,6 +238,7 @@ impl Cluster {
             }
             if let Some(refusal) = membership.own_refusal() {
                 tracing::error!("this node is a duplicate and stops: {refusal}");
+                duplicate_file::save(&self.config, refusal);
                 return self.refuse();
             }
             removals.follow(&mut membership, &mut gossip);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dynomite_tests::address::Host;
 use dynomite_tests::site::Site;
-use dynomite_tests::until::holds_within;
+use dynomite_tests::until::{TIMEOUT, holds_within};
 use dynomite_tests::{Value, until};
 use nix::sys::signal::Signal;
 
@@ -98,6 +98,32 @@ fn a_dead_host_is_replaced_by_two_commands_under_load() {
     let findings = run(&site.file(dead), "admin check", 1);
     assert!(findings.contains("has replaced this node") && findings.matches("PROBLEM").count() == 1, "{findings}");
     assert_has(&mut site.client(hosts[2]), written);
+}
+
+#[test]
+fn a_replaced_host_serves_nothing_while_it_reaches_no_member() {
+    let root = tempfile::tempdir().unwrap();
+    let (mut site, new) = (Site::new(root.path().join("c")), Host::fresh());
+    let hosts = site.init(1);
+    let Some(()) = site.start(&hosts) else { return };
+    let (file, old) = (site.file(hosts[0]), hosts[2]);
+    run(&file, "admin check --wait", 0);
+    let (mut node, _datastore) = site.take(old);
+    node.kill();
+    site.init_with(&format!("--replace {}={}", old.0, new.0), 0);
+    site.start(&[new]);
+    run(&file, "admin check --wait", 0);
+    assert_eq!(site.start_node(old).wait(TIMEOUT).and_then(|status| status.code()), Some(1));
+
+    site.running.iter_mut().for_each(|(node, _)| node.kill());
+    let alone = site.start_node(old);
+    until("the old host waits", || alone.log().contains("this node waits until a member replies"));
+    let mut client = site.client(old);
+    assert_eq!(client.ask("DYNO_CONFIG:CONN_CONSISTENCY dc_one"), Value::ok());
+    for line in ["GET k", "SET k v"] {
+        let reply = client.ask(line);
+        assert!(reply.is_error() && reply.text().contains("ring"), "{line}: {reply:?}");
+    }
 }
 
 #[test]
