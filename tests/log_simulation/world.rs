@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use dynomite_base::Moment;
 use dynomite_log::{Limits, Output, Settings, Version, Writer};
-use dynomite_protocol::{Database, Databases, Protocol};
+use dynomite_protocol::{Databases, Protocol};
 use dynomite_ring::{ConsistencyLevel, HashTag, Partitioner, PeerId, TokenSet};
 
 use crate::cache::Listing;

@@ -53,7 +53,7 @@ pub fn receive(from: &mut Conversation) -> anyhow::Result<Vec<u8>> {
 
 fn unless_error(frame: Vec<u8>) -> anyhow::Result<Vec<u8>> {
     match frame.strip_prefix(b"-") {
-        Some(error) => bail!("{}", String::from_utf8_lossy(error.trim_ascii_end()).escape_debug()),
+        Some(error) => bail!("{}", String::from_utf8_lossy(error.trim_ascii_end()).replace(char::is_control, " ")),
         None => Ok(frame),
     }
 }
