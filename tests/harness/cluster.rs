@@ -172,6 +172,15 @@ impl Cluster {
         Some(cluster)
     }
 
+    /// Kills the node of a member, and starts it in front of the datastore of the member `owner`.
+    pub fn restart_with_datastore(&mut self, member: usize, owner: usize) {
+        let server = self.members[owner].datastore.as_ref().expect("it is not embedded").server();
+        let node = &mut self.members[member].node;
+        node.kill();
+        node.settings.server = server;
+        node.launch();
+    }
+
     /// Waits until every node has a connection to every other one.
     #[track_caller]
     pub fn until_connected(&self) {

@@ -51,7 +51,11 @@ documents! {
     /// `/v1/pending`: the options whose values differ in the configuration file, or the errors of that file.
     struct Pending { needs_reload: Vec<String>, needs_restart: Vec<String>, errors: Vec<String> }
     /// `/v1/datastore`. `memory_bytes_max` is 0 without a limit.
-    struct Datastore { keys: u64, memory_bytes: u64, memory_bytes_max: u64, evicts: bool, memory_bytes_at_start: u64 }
+    struct Datastore {
+        keys: u64, memory_bytes: u64, memory_bytes_max: u64, evicts: bool, memory_bytes_at_start: u64,
+        /// The `run_id` of a Redis, and the node's first database.
+        id: Option<String>,
+    }
 
     /// An entry of `/v1/config`.
     struct Setting { option: String, value: String, origin: String, live: bool }

@@ -208,20 +208,22 @@ impl Service for Reloader {
                 Server::of(&replies[0], &replies[1]);
             // One item has the log's positions.
             let keys = items.saturating_sub(self.control.replication.mode.has_log().into());
-            return Ok(api::Datastore { keys, memory_bytes, memory_bytes_max, evicts, memory_bytes_at_start: 0 });
+            return Ok(api::Datastore { keys, memory_bytes, memory_bytes_max, evicts, ..Default::default() });
         }
         let ask = || {
             let mut datastore = conversation::with_datastore(&config, &config.datastore.address)?;
-            std::io::Result::Ok((datastore.ask(&["INFO", "keyspace"])?, datastore.ask(&["INFO", "memory"])?))
+            let mut section = |name: &str| datastore.ask(&["INFO", name]);
+            std::io::Result::Ok((section("keyspace")?, section("memory")?, section("server")?))
         };
-        let (keyspace, info) = ask().map_err(|error| format!("the datastore does not answer: {error}"))?;
+        let (keyspace, info, server) = ask().map_err(|error| format!("the datastore does not answer: {error}"))?;
         let field = |name: &str| info_fields::value_of(&info, name).unwrap_or_default();
         let is_served = |(number, _): &(u32, u64)| config.served_databases().of_datastore(*number).is_some();
         let keys = info_fields::keyspace(&keyspace).filter(is_served).map(|(_, keys)| keys).sum();
         let [memory_bytes, memory_bytes_max, memory_bytes_at_start] =
             ["used_memory", "maxmemory", "used_memory_startup"].map(|name| field(name).parse().unwrap_or(0));
         let evicts = field("maxmemory_policy") != "noeviction";
-        Ok(api::Datastore { keys, memory_bytes, memory_bytes_max, evicts, memory_bytes_at_start })
+        let id = info_fields::value_of(&server, "run_id").map(|process| format!("{process}/{}", config.database));
+        Ok(api::Datastore { keys, memory_bytes, memory_bytes_max, evicts, memory_bytes_at_start, id })
     }
 
     fn certificates(&self) -> Vec<String> {

@@ -43,3 +43,19 @@ fn a_check_names_what_is_down_and_a_rolling_restart_needs_a_healthy_cluster() {
     assert!(pids().all(|pid| !before.contains(&pid)));
     assert_eq!(client.ask("INCR a").integer(), Some(2));
 }
+
+#[test]
+fn a_check_names_two_nodes_that_use_the_same_redis() {
+    let Some(mut cluster) = Cluster::start(Shape::log(1, 3, 1)) else { return };
+    let file = cluster.members[0].node.write_configuration();
+    run(&file, "admin check --wait", 0);
+    let [one, other] = [1, 2].map(|at| cluster.members[at].node.peer_address());
+    cluster.restart_with_datastore(2, 1);
+    until("the check names only the cause", || {
+        let findings = String::from_utf8(command(&file, "admin check").output().unwrap().stdout).unwrap();
+        findings.starts_with(&format!("PROBLEM  {one}: it has the same datastore as {other};"))
+            && findings.matches("PROBLEM").count() == 1
+    });
+    cluster.restart_with_datastore(2, 2);
+    run(&file, "admin check --wait", 0);
+}

@@ -140,19 +140,12 @@ fn a_check_names_two_nodes_that_use_the_same_memcached() {
     let file = cluster.members[0].node.write_configuration();
     fill(&mut cluster.client(0), 100, "v");
     until_equal(&cluster, 100);
-    let use_memcached = |cluster: &mut Cluster, of: usize| {
-        let server = cluster.members[of].datastore.as_ref().unwrap().server();
-        let node = &mut cluster.members[2].node;
-        node.kill();
-        node.settings.server = server;
-        node.launch();
-    };
-    use_memcached(&mut cluster, 1);
+    cluster.restart_with_datastore(2, 1);
     until("the check names both nodes", || {
         let findings = command(&file, "admin check").output().unwrap().stdout;
         String::from_utf8_lossy(&findings).matches("is not ready: another node uses its memcached").count() == 2
     });
-    use_memcached(&mut cluster, 2);
+    cluster.restart_with_datastore(2, 2);
     run(&file, "admin check --wait", 0);
     until_equal(&cluster, 100);
     assert_eq!(count_with(&mut cluster.client(2), 100, "v"), 100);
