@@ -157,8 +157,7 @@ impl Cluster {
         mut received: mpsc::Receiver<ReceivedGossip>,
     ) {
         let first = membership.topology().clone();
-        let list = self.restore_ring(&mut membership).unwrap_or(list);
-        let mut gossip = Gossip::new(self.clone(), duplicate_file::limit_trust(&self.config, list));
+        let mut gossip = Gossip::new(self.clone(), self.restore_ring(&mut membership).unwrap_or(list));
         let (mut in_use, mut removals) = (first.epoch(), RemovalFollower::start(self.clone()));
         let (mut expected, mut is_range_checked) = (Vec::new(), false);
         let (mut reported, started) = (Vec::new(), Instant::now());
@@ -238,7 +237,10 @@ impl Cluster {
             }
             if let Some(refusal) = membership.own_refusal() {
                 tracing::error!("this node is a duplicate and stops: {refusal}");
-                duplicate_file::save(&self.config, refusal);
+                // A new node has no log, and may take the place once that is free.
+                if super::log::has_files(&self.config) {
+                    duplicate_file::save(&self.config, refusal);
+                }
                 return self.refuse();
             }
             removals.follow(&mut membership, &mut gossip);

@@ -1,8 +1,9 @@
-//! Remembers that this node has stopped because another one has its rack and token. A service manager starts it again, and without
-//! a reachable member the node would serve old values from its saved ring, and acknowledge writes that never reach the cluster.
+//! Keeps a node with a log from starting again after it has found another node at its place. A service manager would start it
+//! until the successor is down for a moment. It would then take the place back, and vote without the successor's writes.
 //! Owns: the file. Only its existence counts, and its text is for people.
 
-use dynomite_cluster::{ClaimRefusal, MemberList};
+use anyhow::bail;
+use dynomite_cluster::ClaimRefusal;
 
 use super::state_file;
 use crate::config::Config;
@@ -16,18 +17,12 @@ pub fn save(config: &Config, refusal: &ClaimRefusal) {
     }
 }
 
-/// Returns how far a starting node may trust its list of members.
-pub fn limit_trust(config: &Config, list: MemberList) -> MemberList {
-    if !state_file::path(config, PREFIX).is_some_and(|path| path.exists()) {
-        return list;
-    }
-    tracing::warn!("another node has taken this node's rack and token, so this node waits until a member replies");
-    MemberList::InDoubt
-}
-
-pub fn remove(config: &Config) {
-    let Some(path) = state_file::path(config, PREFIX) else { return };
-    if let Err(error) = state_file::remove(&path) {
-        tracing::warn!("this node cannot delete {}: {error}", path.display());
-    }
+/// Fails if the node must not start.
+pub fn check(config: &Config) -> anyhow::Result<()> {
+    let Some(path) = state_file::path(config, PREFIX).filter(|path| path.exists()) else { return Ok(()) };
+    bail!(
+        "another node has replaced this one, so its keys and its log are outdated; disable its service, or empty its \
+         state_directory and its datastore to use it as a new node; if the other node is the outdated one, stop that and delete {}",
+        path.display()
+    )
 }

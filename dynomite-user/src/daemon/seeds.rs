@@ -9,7 +9,7 @@ use dynomite_state::Verifier;
 use super::former_members::FormerMembers;
 use super::members_file::MembersFile;
 use super::moves::Moves;
-use super::{arrival, identity, members, removals_file};
+use super::{arrival, duplicate_file, identity, members, removals_file};
 use crate::config::{Config, advertise};
 
 /// The sources of the members that the node knows at its start.
@@ -32,6 +32,7 @@ pub struct Seeds {
 /// other one.
 pub fn find(config: &mut Config, is_first: bool) -> anyhow::Result<Seeds> {
     let mut moves = Moves::restore(config);
+    duplicate_file::check(config)?;
     let mut provider = advertise::seed_provider(config, &environment).map_err(anyhow::Error::msg)?;
     let verifier = identity::load(config, provider.is_some());
     removals_file::restore(config, &verifier);

@@ -33,8 +33,12 @@ fn relocate(site: &Site, host: Host, token: u32) {
 /// Deletes all that a node has written.
 fn reimage(site: &mut Site, host: Host) {
     drop(site.take(host));
+    delete_files(site, host, "-dc-");
+}
+
+fn delete_files(site: &Site, host: Host, part_of_name: &str) {
     for entry in fs::read_dir(site.file(host).parent().unwrap()).unwrap().flatten() {
-        if entry.file_name().to_string_lossy().contains("-dc-") {
+        if entry.file_name().to_string_lossy().contains(part_of_name) {
             fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path())).unwrap();
         }
     }
@@ -85,7 +89,8 @@ fn a_dead_host_is_replaced_by_two_commands_under_load() {
     let ended = site.start_node(dead).wait(Duration::from_secs(30));
     assert_eq!(ended.and_then(|status| status.code()), Some(1), "the old host must not come back");
 
-    // Members whose seeds do not name the old host refuse its certificate.
+    // Members whose seeds do not name the old host refuse its certificate, so it does not learn of its successor.
+    delete_files(&site, dead, "duplicate-");
     let seeds = |host: Host| site.file(host).with_file_name("seeds");
     let present: String =
         site.read(&format!("{}/seeds", hosts[0].0)).replace(&format!("{}:", dead.0), &format!("{}:", new.0));
@@ -101,29 +106,39 @@ fn a_dead_host_is_replaced_by_two_commands_under_load() {
 }
 
 #[test]
-fn a_replaced_host_serves_nothing_while_it_reaches_no_member() {
+fn a_replaced_host_stays_out_while_its_successor_is_down() {
     let root = tempfile::tempdir().unwrap();
     let (mut site, new) = (Site::new(root.path().join("c")), Host::fresh());
     let hosts = site.init(1);
     let Some(()) = site.start(&hosts) else { return };
     let (file, old) = (site.file(hosts[0]), hosts[2]);
     run(&file, "admin check --wait", 0);
-    let (mut node, _datastore) = site.take(old);
+    let (mut node, datastore) = site.take(old);
     node.kill();
     site.init_with(&format!("--replace {}={}", old.0, new.0), 0);
     site.start(&[new]);
     run(&file, "admin check --wait", 0);
-    assert_eq!(site.start_node(old).wait(TIMEOUT).and_then(|status| status.code()), Some(1));
+    let exits = |site: &Site, why: &str| {
+        fs::remove_file(site.file(old).with_file_name("dynomite.log")).unwrap();
+        let mut node = site.start_node(old);
+        let code = node.wait(TIMEOUT).and_then(|status| status.code());
+        assert!(code == Some(1) && node.log().contains(why), "{code:?}: {}", node.log());
+    };
+    exits(&site, "this node is a duplicate");
 
-    site.running.iter_mut().for_each(|(node, _)| node.kill());
-    let alone = site.start_node(old);
-    until("the old host waits", || alone.log().contains("this node waits until a member replies"));
-    let mut client = site.client(old);
-    assert_eq!(client.ask("DYNO_CONFIG:CONN_CONSISTENCY dc_one"), Value::ok());
-    for line in ["GET k", "SET k v"] {
-        let reply = client.ask(line);
-        assert!(reply.is_error() && reply.text().contains("ring"), "{line}: {reply:?}");
-    }
+    site.running[2].0.kill();
+    exits(&site, "another node has replaced this one");
+    site.running[2].0 = site.start_node(new);
+    run(&file, "admin check --wait", 0);
+
+    // Without its state the host is a new node, which may try until the place is free.
+    delete_files(&site, old, "-dc-");
+    datastore.client().ask("FLUSHALL");
+    (0..3).for_each(|_| exits(&site, "this node is a duplicate"));
+    drop(site.take(new));
+    let _node = site.start_node(old);
+    until("it has the place", || ring(&site, hosts[0])[2].starts_with(&format!("{} ", old.0)));
+    run(&file, "admin check --wait", 0);
 }
 
 #[test]

@@ -13,7 +13,6 @@ use dynomite_state::{MissingData, Phase};
 
 use super::{Cluster, epoch_seconds};
 use crate::daemon::cluster::gossip::Gossip;
-use crate::daemon::duplicate_file;
 use crate::daemon::ring_file::{self, RingRole};
 use crate::log_writer::Command;
 
@@ -64,9 +63,6 @@ impl Cluster {
         }
         if let Some(file) = &self.members_file {
             file.save(topology, &lock(&self.former));
-        }
-        if !membership.is_outvoted() {
-            duplicate_file::remove(&self.config);
         }
         gossip.knowledge = RingKnowledge::Known;
         self.note_ring(topology);

@@ -17,6 +17,8 @@ const VOTES_MAX: usize = 5;
 pub(super) struct OwnPlace {
     /// The address of a member, and whether its table has another working node here. The newest first.
     votes: Vec<(String, bool)>,
+    /// The newest table has another member here, which may be down.
+    has_rival: bool,
     /// The last other node that a table had here.
     replaced: Option<Node>,
     refusal: Option<ClaimRefusal>,
@@ -90,11 +92,17 @@ impl Membership {
         votes.iter().filter(|(_, is_against)| *is_against).count() * 2 > votes.len()
     }
 
+    /// Returns true while the members have not given this node its place. Their next tables either do, or show a working rival.
+    pub fn is_contested(&self) -> bool {
+        self.own_place.has_rival || self.is_outvoted()
+    }
+
     pub(super) fn count_vote(&mut self, table: &[Announcement], observed: &impl Observed) {
         let is_here = |announced: &Announcement| shares_place(self.topology.own(), &announced.node);
         let Some(voter) = table.first().filter(|first| first.is_own && !is_here(first)) else { return };
-        let is_against =
-            table.iter().any(|announced| is_here(announced) && works(announced) && self.is_other(announced, observed));
+        let rivals = || table.iter().filter(|announced| is_here(announced) && self.is_other(announced, observed));
+        let (is_against, has_rival) = (rivals().any(works), rivals().any(|rival| rival.state != NodeState::Left));
+        self.own_place.has_rival = has_rival;
         if (std::mem::take(&mut self.own_place.looks_again) || self.own_place.votes.is_empty())
             && !self.had_other_range()
         {

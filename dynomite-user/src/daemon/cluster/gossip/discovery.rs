@@ -36,7 +36,9 @@ impl Gossip {
         let answered = self.discovery.answered.iter().filter(|peer| **peer != PeerId::SELF);
         let has_links =
             answered.filter_map(|peer| membership.topology().node(*peer)).all(|node| self.cluster.is_up(node));
-        !membership.is_confirming() && (self.is_late() || has_links && !self.asked.iter().any(will_answer))
+        // A duplicate must not enter the log. The wait is limited, because the rival may be this node at another address.
+        let has_answers = !membership.is_contested() && !self.asked.iter().any(will_answer);
+        !membership.is_confirming() && (self.is_late() || has_links && has_answers)
     }
 
     /// The node at this address has taken part in an exchange. `knowledge`: `None` if it has sent no table.
@@ -68,12 +70,14 @@ impl Gossip {
         self.knowledge != RingKnowledge::Known && self.first_table_at.is_some() && !self.is_late()
     }
 
-    /// Asks again while the ring is not known. Call this every second.
+    /// Asks again while the ring is not known, or this node's place is contested. Call this every second.
     pub fn discover(&mut self, membership: &Membership) {
+        if self.knowledge != RingKnowledge::Known || membership.is_contested() {
+            self.rounds.has_news(self.clock.now());
+        }
         if self.knowledge == RingKnowledge::Known {
             return;
         }
-        self.rounds.has_news(self.clock.now());
         let awaited = self.awaited_members(membership);
         if !awaited.is_empty() {
             self.renew_reports(membership);
