@@ -60,8 +60,6 @@ fn the_waiters_of_a_node_are_served_in_order_and_before_its_later_pops() {
             assert_eq!(pusher.ask("SET {q}d x"), Value::ok());
             let mut mover = blocked(&cluster, member, "BLMOVE {q} {q}d LEFT LEFT 0");
             let mut popper = blocked(&cluster, member, "BLPOP {q} 0");
-            // `blocked_clients` also counts a client whose first attempt could still find the element.
-            assert_eq!(pusher.ask("LPOP {q}"), Value::Null);
             assert_eq!(cluster.client(0).ask("RPUSH {q} e"), Value::Integer(1));
             assert!(mover.reply().text().starts_with("WRONGTYPE"));
             assert_eq!(popper.reply().elements()[1].text(), "e");

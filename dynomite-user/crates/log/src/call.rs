@@ -1,7 +1,7 @@
 //! The interface between the workers and the writer: a call is a run of one client's requests for one shard.
 //! A client has one call in progress for each shard, which keeps its requests in order.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -58,6 +58,9 @@ pub struct Call {
     pub scripts: Vec<Arc<[u8]>>,
     /// `frames` is one blocking command.
     pub wait: Option<Wait>,
+    /// The writer sets this when that command has found nothing, and so has its turn among the waiters.
+    #[serde(skip)]
+    pub has_turn: Option<Arc<OnceLock<()>>>,
     #[serde(skip)]
     pub barrier: Option<Barrier>,
     /// The client reads through the leader, so its reply need not wait for the datastore of its own node.
@@ -80,6 +83,10 @@ impl Call {
     #[inline]
     pub(crate) fn database(&self) -> Database {
         Database::new(self.database).unwrap_or_default()
+    }
+
+    pub(crate) fn report_turn(&self) {
+        self.has_turn.iter().for_each(|has_turn| _ = has_turn.set(()));
     }
 
     /// Takes the time that has passed from the call's limit.

@@ -148,6 +148,7 @@ impl Router {
                 }
                 None => {
                     self.has_waiting |= blocking.until.is_some();
+                    task.call.report_turn();
                     cx.waiters.on_parked(number, &blocking.keys);
                     return waits::tell_sender(task, WaitStep::Parked, cx);
                 }

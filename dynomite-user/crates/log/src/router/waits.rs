@@ -51,14 +51,14 @@ impl Router {
             // The client waits elsewhere now.
             return cx.send_through(from, from, Message::Unblock { id, with_error: false });
         };
-        let Some(Task { blocking: Some(blocking), .. }) = self.tasks.get_mut(&number) else { return };
+        let Some(Task { blocking: Some(blocking), call, .. }) = self.tasks.get_mut(&number) else { return };
         // Each part of a divided shard answers.
         if step == WaitStep::Resume && blocking.step != Some(WaitStep::Woken) {
             return;
         }
         (blocking.step, blocking.has_waited) = (Some(step), true);
         match step {
-            WaitStep::Parked => {}
+            WaitStep::Parked => call.report_turn(),
             WaitStep::Woken => cx.send_through(from, from, Message::Wait { id, step: WaitStep::Resume }),
             WaitStep::Resume => self.dispatch(number, replica, cx),
         }

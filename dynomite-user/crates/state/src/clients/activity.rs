@@ -1,8 +1,9 @@
 //! The present activity of a client. Its worker writes it, and CLIENT LIST reads it in any worker.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 
-use dynomite_base::Moment;
+use dynomite_base::{Moment, lock};
 use dynomite_protocol::resp::session::{Sizes, Totals};
 use dynomite_protocol::{Command, Protocol, Verb, commands};
 
@@ -18,6 +19,8 @@ pub struct Activity {
     bytes_out: AtomicU64,
     requests: AtomicU64,
     is_blocked: AtomicBool,
+    /// A client that waits in the log counts as blocked once the writer has set this.
+    has_turn: Mutex<Option<Arc<OnceLock<()>>>>,
     is_monitor: AtomicBool,
 }
 
@@ -32,13 +35,19 @@ impl Activity {
         self.verb.store(usize::from(verb.0) + 1, Ordering::Relaxed);
     }
 
+    pub fn block(&self, has_turn: Option<Arc<OnceLock<()>>>) {
+        let mut slot = lock(&self.has_turn);
+        *slot = has_turn;
+        self.is_blocked.store(true, Ordering::Relaxed);
+    }
+
     #[inline]
-    pub fn set_blocked(&self, is_blocked: bool) {
-        self.is_blocked.store(is_blocked, Ordering::Relaxed);
+    pub fn unblock(&self) {
+        self.is_blocked.store(false, Ordering::Relaxed);
     }
 
     pub fn is_blocked(&self) -> bool {
-        self.is_blocked.load(Ordering::Relaxed)
+        self.is_blocked.load(Ordering::Relaxed) && lock(&self.has_turn).as_ref().is_none_or(|one| one.get().is_some())
     }
 
     pub fn set_monitor(&self, is_monitor: bool) {

@@ -20,7 +20,7 @@ pub(crate) mod series_replies;
 pub(crate) mod transactions;
 pub(crate) mod withdrawn;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use dynomite_base::{Moment, Stat};
 use dynomite_protocol::memcache::QuietMode;
@@ -113,19 +113,25 @@ pub(crate) struct ClientState {
 impl ClientState {
     pub(crate) fn block(&mut self) {
         self.phase = ClientPhase::Blocked;
-        self.activity.set_blocked(true);
+        self.activity.block(None);
+    }
+
+    /// As in Redis, a client counts as blocked only when its command has found nothing. See `Call::has_turn`.
+    pub(crate) fn block_in_log(&mut self, has_turn: Option<Arc<OnceLock<()>>>) {
+        self.phase = ClientPhase::Blocked;
+        self.activity.block(has_turn);
     }
 
     /// As in Redis, a client counts as blocked during CLIENT PAUSE.
     pub(crate) fn pause(&mut self, is_by_operator: bool) {
         self.phase = ClientPhase::Paused;
-        self.activity.set_blocked(is_by_operator);
+        if is_by_operator { self.activity.block(None) } else { self.activity.unblock() }
     }
 
     #[inline]
     pub(crate) fn read_on(&mut self) {
         self.phase = ClientPhase::Reading;
-        self.activity.set_blocked(false);
+        self.activity.unblock();
     }
 
     /// In a cluster: the token of a watched key, if there is one.

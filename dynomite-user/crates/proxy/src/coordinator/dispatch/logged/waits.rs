@@ -85,13 +85,16 @@ impl Coordinator {
             false => (request.frame.to_vec(), request.key, millis),
         };
         state.logged.turns.take_if(|_| !is_split);
-        state.block();
+        // A pop with keys of several owners begins many short waits, and counts as blocked throughout.
+        let has_turn = (!is_split).then(Default::default);
+        state.block_in_log(has_turn.clone());
         state.logged.wait = Some(Box::new(waited));
         let wait = Wait { client: state.session.id(), millis };
         let reply =
             (ReplyTo::Client(state.reply_queue.take(client)), Work::Logged, transform_of(request, &state.session));
         if let Some(mut prepared) = self.run_alone(client, key.map(|key| self.token(key)), frame) {
             (prepared.run.call.wait, prepared.run.call.has_writes) = (Some(wait), true);
+            prepared.run.call.has_turn = has_turn;
             self.submit(prepared, reply, now);
         }
     }
