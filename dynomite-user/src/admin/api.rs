@@ -53,8 +53,8 @@ documents! {
     /// `/v1/datastore`. `memory_bytes_max` is 0 without a limit.
     struct Datastore {
         keys: u64, memory_bytes: u64, memory_bytes_max: u64, evicts: bool, memory_bytes_at_start: u64,
-        /// The `run_id` of a Redis, and the node's first database.
-        id: Option<String>,
+        /// The `run_id` of a Redis, and its numbers for the databases that the node serves.
+        id: Option<String>, databases: Vec<u32>,
     }
 
     /// An entry of `/v1/config`.

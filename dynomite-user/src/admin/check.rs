@@ -5,6 +5,7 @@ pub mod advice;
 mod former;
 mod links;
 mod settings;
+mod sharing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -61,7 +62,7 @@ pub fn judge(members: &[MemberRow]) -> api::Check {
         return api::Check { healthy: false, members: members.len(), findings: found.0 };
     }
     let mut causes = links::judge(members, &reports, &mut found);
-    causes.extend(shared_datastores(&reports, &mut found));
+    causes.extend(sharing::judge(&reports, &mut found));
     for member in members.iter().filter(|member| !causes.contains(&member.address())) {
         let address = member.address();
         match &member.report {
@@ -107,22 +108,6 @@ pub fn unanswered(why: &str) -> api::Check {
     let mut found = Findings::default();
     found.problem("cluster", format!("the members are not checked ({why})"), "run `dynomite admin check`");
     api::Check { healthy: false, members: 0, findings: found.0 }
-}
-
-/// Names the nodes that use the same database of one Redis, and returns their addresses.
-fn shared_datastores(reports: &Reports<'_>, found: &mut Findings) -> Vec<String> {
-    let mut users = BTreeMap::<&str, Vec<String>>::new();
-    for (member, report) in reports {
-        if let Some(id) = report.datastore.as_ref().and_then(|datastore| datastore.id.as_deref()) {
-            users.entry(id).or_default().push(member.address());
-        }
-    }
-    users.retain(|_, addresses| addresses.len() > 1);
-    for addresses in users.values() {
-        let finding = format!("it has the same datastore as {}", addresses[1..].join(", "));
-        found.problem(&addresses[0], finding, "give each node its own one in `servers`, and restart the changed nodes");
-    }
-    users.into_values().flatten().collect()
 }
 
 fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {

@@ -222,8 +222,10 @@ impl Service for Reloader {
         let [memory_bytes, memory_bytes_max, memory_bytes_at_start] =
             ["used_memory", "maxmemory", "used_memory_startup"].map(|name| field(name).parse().unwrap_or(0));
         let evicts = field("maxmemory_policy") != "noeviction";
-        let id = info_fields::value_of(&server, "run_id").map(|process| format!("{process}/{}", config.database));
-        Ok(api::Datastore { keys, memory_bytes, memory_bytes_max, evicts, memory_bytes_at_start, id })
+        let id = info_fields::value_of(&server, "run_id");
+        let served = config.served_databases();
+        let databases = served.iter().map(|database| served.at_datastore(database)).collect();
+        Ok(api::Datastore { keys, memory_bytes, memory_bytes_max, evicts, memory_bytes_at_start, id, databases })
     }
 
     fn certificates(&self) -> Vec<String> {

@@ -215,3 +215,21 @@ fn a_node_that_is_no_member_any_more_gets_one_line() {
         assert!(text.starts_with(start) && text.lines().count() == 2, "{text}");
     }
 }
+
+#[test]
+fn nodes_may_share_a_redis_only_with_databases_of_their_own() {
+    let findings = |id: &str, first: u32| {
+        let members = [("a", "one", 0), ("b", id, first)].map(|(host, id, first)| {
+            let (id, databases) = (Some(id.into()), vec![first, first + 1]);
+            let datastore = Some(api::Datastore { id, databases, ..Default::default() });
+            let report = Some(NodeReport { state: "NORMAL".into(), datastore, ..Default::default() });
+            MemberRow { host: host.into(), port: 1, report, ..Default::default() }
+        });
+        text(&judge(&members))
+    };
+    assert!(findings("one", 0).starts_with("PROBLEM  a:1: it has the same datastore as b:1;"));
+    assert!(
+        findings("one", 1).starts_with("WARNING  a:1: it also serves database 1 of its datastore, which b:1 uses;")
+    );
+    assert!([findings("one", 2), findings("two", 1)].iter().all(|text| text.contains("0 problems, 0 warnings")));
+}
