@@ -18,6 +18,7 @@ mod former_members;
 mod guard;
 pub mod handover;
 mod healing;
+mod holders_file;
 mod hot_keys;
 pub(crate) mod identity;
 pub mod kernel;

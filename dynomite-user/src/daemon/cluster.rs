@@ -6,6 +6,7 @@ mod consumers;
 mod environment;
 mod gossip;
 mod operator;
+mod own_place;
 mod ranges;
 mod removals;
 
@@ -42,7 +43,7 @@ use super::members_file::MembersFile;
 use super::moves::Moves;
 use super::ring_file::{self, RingRole};
 use super::seeds::Seeds;
-use super::{duplicate_file, identity, members, state_file};
+use super::{identity, members, state_file};
 use crate::config::Config;
 use crate::event_loop::{ControlMessage, Mailbox};
 use crate::log_writer::Inbox;
@@ -144,7 +145,7 @@ impl Cluster {
         if state_file::path(&self.config, ring_file::PREFIX).is_some_and(|path| !path.exists()) {
             membership.doubt_own_place();
         }
-        runtime.spawn(identity::keep_saved(self.config.clone(), self.control.members.verifier.clone()));
+        runtime.spawn(identity::keep_saved(self.config.clone(), seeds.verifier.clone(), seeds.holders.clone()));
         runtime.spawn(self.clone().run(membership, seeds.list, receiver, received));
         seed_lists
     }
@@ -235,15 +236,11 @@ impl Cluster {
             if let Some(refusals) = refusals {
                 self.report(refusals, &mut reported);
             }
-            if let Some(refusal) = membership.own_refusal() {
-                tracing::error!("this node is a duplicate and stops: {refusal}");
-                // A new node has no log, and may take the place once that is free.
-                if super::log::has_files(&self.config) {
-                    duplicate_file::save(&self.config, refusal);
-                }
+            if self.gives_up_place(&membership) {
                 return self.refuse();
             }
             removals.follow(&mut membership, &mut gossip);
+            self.hold_place(&membership, &mut gossip);
             gossip.go_on(&mut membership);
             let has_discovered = removals.allows_ring() && gossip.has_discovered(&membership);
             let has_found_switch = gossip.has_found_switch(&membership);

@@ -1,19 +1,19 @@
 //! Keeps a node with a log from starting again after it has found another node at its place. A service manager would start it
-//! until the successor is down for a moment. It would then take the place back, and vote without the successor's writes.
+//! until no member answers, and it would then serve its old keys. An operator who deletes the file lets the node take the place back.
 //! Owns: the file. Only its existence counts, and its text is for people.
 
 use anyhow::bail;
-use dynomite_cluster::ClaimRefusal;
 
-use super::state_file;
+use super::{holders_file, state_file};
 use crate::config::Config;
 
 const PREFIX: &str = "duplicate";
 
-pub fn save(config: &Config, refusal: &ClaimRefusal) {
+pub fn save(config: &Config, reason: &str) {
     let Some(path) = state_file::path(config, PREFIX) else { return };
-    if let Err(error) = state_file::save(&path, &format!("{refusal}\n")) {
-        tracing::warn!("this node cannot note in {} that it is a duplicate: {error}", path.display());
+    match state_file::save(&path, &format!("{reason}\n")) {
+        Ok(()) => holders_file::remove(config),
+        Err(error) => tracing::warn!("this node cannot note in {} that it is a duplicate: {error}", path.display()),
     }
 }
 

@@ -9,10 +9,10 @@ use dynomite_base::{epoch_micros, epoch_millis};
 use dynomite_cluster::seeds::environment;
 use dynomite_log::Version;
 use dynomite_protocol::Protocol;
-use dynomite_state::{ClusterId, NodeProfile, Verifier};
+use dynomite_state::{ClusterId, Holders, NodeProfile, Verifier};
 use tokio::sync::Notify;
 
-use super::state_file;
+use super::{holders_file, state_file};
 use crate::config::{Config, Replication, advertise};
 
 const PREFIX: &str = "identity";
@@ -72,8 +72,8 @@ fn fingerprint(config: &Config, profile: &NodeProfile) -> String {
     format!("{:08x}", crc32fast::hash(parts.join("\n").as_bytes()))
 }
 
-/// Saves the `ClusterId` after each change, for as long as it is polled.
-pub async fn keep_saved(config: Config, verifier: Arc<Verifier>) {
+/// Saves the `ClusterId` and the `Holders` after each change, for as long as it is polled. `restored` needs no saving.
+pub async fn keep_saved(config: Config, verifier: Arc<Verifier>, restored: Option<Holders>) {
     let Some(path) = state_file::path_of_rack(&config, PREFIX) else { return };
     let changed = Arc::new(Notify::new());
     let notify = changed.clone();
@@ -81,8 +81,15 @@ pub async fn keep_saved(config: Config, verifier: Arc<Verifier>) {
     let profile = verifier.profile();
     let since = format!("{} {}", fingerprint(&config, &profile), profile.started);
     let installation: String = config.installation.iter().flat_map(|name| [name, "\n"]).collect();
-    let mut has_failed = false;
+    let (mut has_failed, mut saved_holders) = (false, restored);
     loop {
+        if let Some(holders) = verifier.holders().filter(|holders| saved_holders.as_ref() != Some(holders)) {
+            saved_holders = Some(holders.clone());
+            let config = config.clone();
+            let Ok(()) = tokio::task::spawn_blocking(move || holders_file::save(&config, &holders)).await else {
+                return;
+            };
+        }
         let (cluster_id, file) = (verifier.cluster_id(), path.clone());
         if !cluster_id.is_new() {
             let text = format!("{cluster_id}\n{since}\n{installation}");

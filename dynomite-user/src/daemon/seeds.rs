@@ -4,18 +4,20 @@ use std::sync::{Arc, Mutex};
 
 use dynomite_cluster::seeds::environment;
 use dynomite_cluster::{MemberList, Provider, Seed, SeedProvider};
-use dynomite_state::Verifier;
+use dynomite_state::{Holders, Verifier};
 
 use super::former_members::FormerMembers;
 use super::members_file::MembersFile;
 use super::moves::Moves;
-use super::{arrival, duplicate_file, identity, members, removals_file};
+use super::{arrival, duplicate_file, holders_file, identity, members, removals_file};
 use crate::config::{Config, advertise};
 
 /// The sources of the members that the node knows at its start.
 pub struct Seeds {
     pub provider: Option<Provider>,
     pub verifier: Arc<Verifier>,
+    /// The list as the node has found it in its file.
+    pub holders: Option<Holders>,
     pub members_file: Option<MembersFile>,
     pub former: FormerMembers,
     pub moves: Arc<Mutex<Moves>>,
@@ -36,6 +38,7 @@ pub fn find(config: &mut Config, is_first: bool) -> anyhow::Result<Seeds> {
     let mut provider = advertise::seed_provider(config, &environment).map_err(anyhow::Error::msg)?;
     let verifier = identity::load(config, provider.is_some());
     removals_file::restore(config, &verifier);
+    let holders = holders_file::load(config).inspect(|saved| verifier.restore_holders(saved.clone()));
     let provided = provider.as_mut().map(|provider| {
         provider.verifier = Some(verifier.clone());
         provider.start().inspect_err(|why| tracing::warn!("{why}; the node starts with the members of dyn_seeds"))
@@ -85,6 +88,7 @@ pub fn find(config: &mut Config, is_first: bool) -> anyhow::Result<Seeds> {
     Ok(Seeds {
         provider,
         verifier,
+        holders,
         members_file,
         former,
         moves: Arc::new(moves.into()),

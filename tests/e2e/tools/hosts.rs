@@ -142,6 +142,64 @@ fn a_replaced_host_stays_out_while_its_successor_is_down() {
 }
 
 #[test]
+fn a_replaced_host_that_first_returns_while_its_successor_is_down_needs_an_operator() {
+    let root = tempfile::tempdir().unwrap();
+    let (mut site, new) = (Site::new(root.path().join("c")), Host::fresh());
+    let hosts = site.init(1);
+    let Some(()) = site.start(&hosts) else { return };
+    let (file, old) = (site.file(hosts[0]), hosts[2]);
+    run(&file, "admin check --wait", 0);
+    let (mut node, _datastore) = site.take(old);
+    node.kill();
+    site.init_with(&format!("--replace {}={}", old.0, new.0), 0);
+    site.start(&[new]);
+    run(&file, "admin check --wait", 0);
+    assert_eq!(site.client(new).ask("SET k v"), Value::ok());
+    let (mut successor, _its_datastore) = site.take(new);
+    successor.kill();
+    restart_all(&mut site);
+    until("the node is ready", || command(&file, "admin readyz").output().unwrap().status.success());
+    until("the others serve", || site.client(hosts[0]).ask("GET k") == Value::bulk("v"));
+    let (before, mut node) = (ring(&site, hosts[0]), site.start_node(old));
+    let code = node.wait(TIMEOUT).and_then(|status| status.code());
+    assert!(code == Some(1) && node.log().contains("has taken its rack and token"), "{code:?}: {}", node.log());
+    assert_eq!(ring(&site, hosts[0]), before);
+
+    delete_files(&site, old, "duplicate-");
+    let _node = site.start_node(old);
+    until("it has the place", || ring(&site, hosts[0])[2].starts_with(&format!("{} ", old.0)));
+    run(&file, "admin check --wait", 0);
+    assert_eq!(site.client(old).ask("GET k"), Value::bulk("v"));
+}
+
+#[test]
+fn a_member_that_starts_with_the_token_of_its_neighbour_exits_and_disturbs_nobody() {
+    let root = tempfile::tempdir().unwrap();
+    let mut site = Site::new(root.path().join("c"));
+    let hosts = site.init(2);
+    let Some(()) = site.start(&hosts) else { return };
+    let file = site.file(hosts[0]);
+    run(&file, "admin check --wait", 0);
+    let [neighbours, own] = [4, 5].map(|at| fs::read_to_string(site.file(hosts[at])).unwrap());
+    let tokens = |text: &str| text.lines().find(|line| line.trim_start().starts_with("tokens:")).unwrap().to_owned();
+    let before = ring(&site, hosts[0]);
+    run(&site.file(hosts[5]), "admin leadership off", 0);
+    site.running[5].0.kill();
+    until("the node is down", || site.status(hosts[4]).iter().any(|member| member["up"] == false));
+    let written = under_load(site.client(hosts[4]), |_| {
+        fs::write(site.file(hosts[5]), own.replace(&tokens(&own), &tokens(&neighbours))).unwrap();
+        let mut node = site.start_node(hosts[5]);
+        let code = node.wait(TIMEOUT).and_then(|status| status.code());
+        assert!(code == Some(1) && node.log().contains("this node is a duplicate"), "{code:?}: {}", node.log());
+        fs::write(site.file(hosts[5]), &own).unwrap();
+        site.running[5].0 = site.start_node(hosts[5]);
+        assert_eq!(run(&file, "admin check --wait", 0), HEALTHY);
+    });
+    assert_eq!(ring(&site, hosts[0]), before);
+    assert_has(&mut site.client(hosts[5]), written);
+}
+
+#[test]
 fn a_new_host_with_a_wrong_certificate_waits_and_the_wrong_host_is_not_replaced() {
     let root = tempfile::tempdir().unwrap();
     let (mut site, other, new) = (Site::new(root.path().join("c")), Site::new(root.path().join("d")), Host::fresh());

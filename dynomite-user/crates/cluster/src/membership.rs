@@ -232,7 +232,6 @@ impl Membership {
 
     /// Follows the announcements that `on_table` has let through. `now`: seconds since 1970.
     fn merge(&mut self, mut announcements: Vec<Announcement>, now: u64, observed: &impl Observed) -> Vec<ClaimRefusal> {
-        self.count_vote(&announcements, observed);
         announcements.retain(|announced| !self.is_second_hand(announced, observed));
         let (gone, mut announced): (Vec<_>, Vec<_>) =
             announcements.into_iter().partition(|announced| announced.state == NodeState::Left);

@@ -1,7 +1,8 @@
 //! The handshake by which two nodes verify each other. An address does not identify a node: addresses are reused.
 //! Owns: what this node says of itself, and what it has learned from handshakes. Pure.
 //! In reading order: `hello` is the message, `verdict` decides, `cluster_id` identifies a cluster without a name, and
-//! `refusals` decides whether the cluster refuses this node. `removals` has the members that an operator has removed.
+//! `refusals` decides whether the cluster refuses this node. `removals` has the members that an operator has removed,
+//! and `holders` recognizes those that were replaced.
 //!
 //! 1. The caller marks its first message with `VERSION_HELLO`. C nodes and older releases ignore the mark, and the link
 //!    to them is used unverified.
@@ -13,6 +14,7 @@
 
 pub(crate) mod cluster_id;
 pub(crate) mod hello;
+mod holders;
 mod modes;
 mod refusals;
 mod removals;
@@ -30,11 +32,13 @@ use dynomite_ring::{Node, Topology};
 
 use self::cluster_id::{ClusterId, address_mark, place_mark};
 use self::hello::{Basis, Expectation, Hello, NodePlace, NodeProfile, PlaceCheck, Replicates};
+pub use self::holders::Holders;
+use self::holders::Tenure;
 pub use self::refusals::{LinkDirection, LinkRefusal, Voter};
 use self::refusals::{Refusals, process_of};
 pub use self::removals::Removals;
 use self::verdict::judge;
-pub use self::verdict::{Mismatch, MismatchKind, WAS_REMOVED};
+pub use self::verdict::{Mismatch, MismatchKind, WAS_REMOVED, WAS_REPLACED};
 
 /// Where the stats port has the node's `Hello`, for seed providers that know only addresses.
 pub const IDENTITY_PATH: &str = "/v1/identity";
@@ -68,6 +72,8 @@ struct VerifierState {
     refusals: Refusals,
     removals: Removals,
     was_removed_while_running: bool,
+    holders: Holders,
+    tenure: Tenure,
     /// The orders of `admin resolve` that this node announces.
     resolutions: usize,
     /// The addresses of the nodes that were plain by their own choice in their last handshake, as caller or as callee.
@@ -112,9 +118,16 @@ impl Handshake {
         let expects = Expectation { address: address.clone(), place: NodePlace::of(callee), check };
         let verdict = judge(&own, &expects, &theirs);
         verifier.record(LinkDirection::Outgoing, (&own, &expects, &theirs), &verdict, *now);
+        let is_member = topology.find(&callee.host, callee.port).is_some();
         if verdict.as_ref().err().is_none_or(|mismatch| mismatch.kind == MismatchKind::Removed) {
-            let is_member = topology.find(&callee.host, callee.port).is_some();
             verifier.state().merge_removals(&own, (&theirs, &address), is_member);
+        }
+        match verdict.as_ref().map_err(|mismatch| mismatch.kind) {
+            Ok(()) => verifier.merge_holders(&theirs, &address, topology),
+            Err(MismatchKind::Replaced) if is_member && theirs.outdates(&own) => {
+                verifier.state().tenure = Tenure::Replaced
+            }
+            _ => {}
         }
         if verdict.is_ok() && *purpose == LinkPurpose::Requests {
             let peer = VerifiedPeer {
@@ -154,7 +167,7 @@ impl Verifier {
         (state.profile, state.cluster_id) = (profile, cluster_id);
     }
 
-    /// `on_change` is called after each change of `cluster_id`.
+    /// `on_change` is called after each change of `cluster_id` or `holders`.
     pub fn listen(&self, on_change: impl Fn() + Send + Sync + 'static) {
         let _ = self.on_change.set(Box::new(on_change));
     }
@@ -208,11 +221,13 @@ impl Verifier {
         let expects = theirs.expects.as_ref().ok_or_else(|| Mismatch::invalid("a caller"))?;
         let verdict = judge(&theirs, expects, own);
         self.record(LinkDirection::Incoming, (&theirs, expects, own), &verdict, now);
+        if verdict.is_ok() {
+            self.merge_holders(&theirs, &theirs.profile.address, topology);
+        }
         if verdict.is_ok() && expects.check != PlaceCheck::None {
             // The caller may have the address of a member that is away, and learns that only from a link to itself.
             // Or this node has refused it while it was new.
-            let NodePlace { datacenter, rack, tokens } = &theirs.place;
-            let member = tokens.first().and_then(|token| topology.node(topology.holder(datacenter, rack, *token)?));
+            let member = theirs.place.member_in(topology);
             if member.is_none_or(|member| self.state().refusals.outgoing(&address_of(member), now).is_some()) {
                 self.redial();
             }
@@ -225,8 +240,11 @@ impl Verifier {
         let theirs = Hello::parse(payload).ok_or_else(|| Mismatch::invalid(&address))?;
         let expects = Expectation { address, place: theirs.place.clone(), check: PlaceCheck::None };
         let own = self.state().hello(own.clone(), BTreeMap::new());
-        // A node must call its members to learn that it was removed.
-        judge(&own, &expects, &theirs).or_else(|why| if why.kind == MismatchKind::Removed { Ok(()) } else { Err(why) })
+        // A node must call its members to learn that it was removed or replaced.
+        match judge(&own, &expects, &theirs) {
+            Err(Mismatch { kind: MismatchKind::Removed | MismatchKind::Replaced, .. }) => Ok(()),
+            verdict => verdict,
+        }
     }
 
     /// Returns the message that begins a further connection to a member, on which the caller does not wait for the
@@ -299,7 +317,13 @@ impl Verifier {
         }
         let is_changed = state.cluster_id != before;
         drop(state);
-        if let Some(on_change) = self.on_change.get().filter(|_| is_changed) {
+        if is_changed {
+            self.report_change();
+        }
+    }
+
+    fn report_change(&self) {
+        if let Some(on_change) = self.on_change.get() {
             on_change();
         }
     }
@@ -326,6 +350,7 @@ impl VerifierState {
             cluster_id: self.cluster_id.clone(),
             members,
             removals: Some(self.removals.clone()),
+            holders: (self.tenure != Tenure::New).then(|| self.holders.clone()),
             is_resolving: self.resolutions > 0,
             expects: None,
         }

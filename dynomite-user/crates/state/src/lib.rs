@@ -64,7 +64,7 @@ pub use hints::{Backlog, HintCounts, HintLimits, Hints, Missed, MissedAt, Unknow
 pub use hot_cache::{HotCache, HotCacheSettings, SharedHotCache, Text, Versions, WriteTracker};
 pub use identity::cluster_id::ClusterId;
 pub use identity::hello::{Basis, Hello, NodePlace, NodeProfile, Replicates};
-pub use identity::{Handshake, LinkDirection, LinkPurpose, Mismatch, MismatchKind, Removals, Verifier, Voter};
+pub use identity::{Handshake, Holders, LinkDirection, LinkPurpose, Mismatch, MismatchKind, Removals, Verifier, Voter};
 pub use inbox::{GossipInbox, GossipKind, ReceivedGossip};
 pub use jobs::{Job, JobKind, JobPhase, JobProgress};
 pub use lack::MissingData;

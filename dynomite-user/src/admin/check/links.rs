@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dynomite_state::fence::HOW_TO_ADD;
-use dynomite_state::identity::WAS_REMOVED;
+use dynomite_state::identity::{WAS_REMOVED, WAS_REPLACED};
 
 use super::{Findings, Reports};
 use crate::admin::status::{MemberRow, NodeReport};
@@ -22,10 +22,16 @@ pub(super) fn judge(members: &[MemberRow], reports: &Reports<'_>, found: &mut Fi
     let refusals = of_each().flat_map(|(address, report)| {
         report.figures.mismatches.iter().map(move |(peer, why)| (address.clone(), peer.clone(), why.as_str()))
     });
-    let (removals, refusals): (Vec<_>, Vec<_>) = refusals.partition(|(.., why)| why.ends_with(WAS_REMOVED));
-    let removals: BTreeMap<&str, &String> = removals.iter().map(|(address, _, why)| (*why, address)).collect();
-    for (why, address) in removals {
-        found.warning(address, format!("a link is refused: {why}, and still runs"), HOW_TO_ADD);
+    let mut refusals: Vec<Fault<'_>> = refusals.collect();
+    for (end, fact, advice) in [
+        (WAS_REMOVED, "still runs", HOW_TO_ADD),
+        (WAS_REPLACED, "was started again", "disable the service on that host"),
+    ] {
+        let former = refusals.extract_if(.., |(.., why)| why.ends_with(end));
+        let former: BTreeMap<&str, String> = former.map(|(address, _, why)| (why, address)).collect();
+        for (why, address) in former {
+            found.warning(&address, format!("a link is refused: {why}, and {fact}"), advice);
+        }
     }
     let is_member = |address: &str| members.iter().any(|member| member.address() == address);
     let is_excluded = |address: &str| of_each().any(|(one, report)| one == address && report.figures.is_excluded);

@@ -36,24 +36,24 @@ impl Membership {
     }
 
     /// Makes the same change in a table that has this node at its former address, and another member at its new one.
-    /// Returns true if it is such a table.
-    pub(super) fn displace_in(&self, table: &mut [Announcement], observed: &impl Observed) -> bool {
+    /// Returns the entry that such a table had for this node's place.
+    pub(super) fn displace_in(&self, table: &mut [Announcement], observed: &impl Observed) -> Option<Announcement> {
         let own = self.as_advertised();
         let is_member = |announced: &Announcement| announced.is_complete && announced.state != NodeState::Left;
         let is_here = |announced: &Announcement| is_same_address(&own, &announced.node, observed);
         // The table may be older than this node's last stop, so the state in it does not count. If another node works
-        // at this place, the members refuse the links of this one.
+        // at this place, the members refuse the links of this one, and that node confirms it when it is asked.
         let is_former = |one: &Announcement| !one.is_own && shares_place(&own, &one.node) && !is_here(one);
-        let former = table.iter().position(|one| is_member(one) && is_former(one));
-        let Some(former) = former else { return false };
-        let displaced = table.iter().position(|one| is_member(one) && !shares_place(&own, &one.node) && is_here(one));
-        let Some(displaced) = displaced else { return false };
+        let former = table.iter().position(|one| is_member(one) && is_former(one))?;
+        let displaced =
+            table.iter().position(|one| is_member(one) && !shares_place(&own, &one.node) && is_here(one))?;
         if self.own_place.is_doubted && table.iter().all(|one| !is_member(one) || is_in_rack_of(&own, &one.node)) {
-            return false;
+            return None;
         }
+        let listed = table[former].clone();
         table[displaced].node = at_address_of(&table[displaced].node, &table[former].node);
         table[former].node = at_address_of(&table[former].node, &own);
-        true
+        Some(listed)
     }
 }
 

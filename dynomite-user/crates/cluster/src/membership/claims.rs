@@ -77,7 +77,8 @@ impl Membership {
         for announced in table.iter_mut().filter(|announced| announced.is_own) {
             announced.is_own = shares_place(from, &announced.node) || is_same_address(from, &announced.node, observed);
         }
-        if self.displace_in(&mut table, observed) {
+        let listed = self.displace_in(&mut table, observed);
+        if listed.is_some() {
             self.own_place.note_other_member(&self.topology.own().tokens);
         }
         self.renew_removals(&table);
@@ -99,6 +100,7 @@ impl Membership {
             }
             *claim.witness.get_or_insert_with(|| witness.clone()) != witness
         });
+        self.count_vote(&table, listed, observed);
         let mut refusals = self.merge(table, now, observed);
         refusals.extend(self.review_claims(now, observed));
         refusals

@@ -97,10 +97,22 @@ impl Membership {
         self.own_place.has_rival || self.is_outvoted()
     }
 
-    pub(super) fn count_vote(&mut self, table: &[Announcement], observed: &impl Observed) {
+    /// Returns true if the members that were asked last have this node at its place, and none of them reaches a rival.
+    pub fn is_undisputed(&self) -> bool {
+        self.is_listed() && !self.own_place.has_rival && self.own_place.votes.iter().all(|(_, is_against)| !is_against)
+    }
+
+    /// `listed`: the entry that `displace_in` has given this node's address.
+    pub(super) fn count_vote(
+        &mut self,
+        table: &[Announcement],
+        listed: Option<Announcement>,
+        observed: &impl Observed,
+    ) {
         let is_here = |announced: &Announcement| shares_place(self.topology.own(), &announced.node);
         let Some(voter) = table.first().filter(|first| first.is_own && !is_here(first)) else { return };
-        let rivals = || table.iter().filter(|announced| is_here(announced) && self.is_other(announced, observed));
+        let rivals =
+            || table.iter().chain(&listed).filter(|announced| is_here(announced) && self.is_other(announced, observed));
         let (is_against, has_rival) = (rivals().any(works), rivals().any(|rival| rival.state != NodeState::Left));
         self.own_place.has_rival = has_rival;
         if (std::mem::take(&mut self.own_place.looks_again) || self.own_place.votes.is_empty())
@@ -132,6 +144,15 @@ impl Membership {
         votes.retain(|(known, _)| *known != voter);
         votes.insert(0, (voter, is_against));
         votes.truncate(VOTES_MAX);
+        if let Some(rival) = listed.filter(|rival| works(rival) && self.is_outvoted()) {
+            self.ask_rival(rival.node);
+        }
+    }
+
+    fn ask_rival(&mut self, rival: Node) {
+        if self.to_ask.iter().all(|node| !shares_place(node, &rival)) {
+            self.to_ask.push(rival);
+        }
     }
 
     /// Only this node describes itself. Another node with its token is a mistake that an operator should know of.
@@ -154,8 +175,8 @@ impl Membership {
         let refusal = ClaimRefusal::Taken { place, holder: other, claimant: own };
         if announced.is_own {
             self.own_place.refusal = Some(refusal.clone());
-        } else if self.to_ask.iter().all(|node| !shares_place(node, &announced.node)) {
-            self.to_ask.push(announced.node);
+        } else {
+            self.ask_rival(announced.node);
         }
         Err(refusal)
     }

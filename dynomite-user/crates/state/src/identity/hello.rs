@@ -6,10 +6,11 @@ use std::fmt;
 
 use dynomite_base::log::shown;
 use dynomite_protocol::peer::{Message, encode};
-use dynomite_ring::{Node, Token};
+use dynomite_ring::{Node, Token, Topology};
 use serde_json::{Value, json};
 
 use super::cluster_id::{ClusterId, marks_of_text, marks_text};
+use super::holders::Holders;
 use super::removals::Removals;
 
 /// The description that a node gives of itself.
@@ -27,6 +28,8 @@ pub struct Hello {
     pub members: BTreeMap<u32, u32>,
     /// `None`: its release knows no removals.
     pub removals: Option<Removals>,
+    /// `None`: the node is new at its place, has no log, or is of an earlier release.
+    pub holders: Option<Holders>,
     /// An operator has just ordered that its keys replace those of diverged replicas.
     pub is_resolving: bool,
     /// Only in the caller's message.
@@ -131,6 +134,7 @@ impl Hello {
             cluster_id,
             members,
             removals,
+            holders,
             is_resolving,
             expects,
         } = self;
@@ -162,6 +166,7 @@ impl Hello {
             "cluster_id": cluster_id.to_string(),
             "members": marks_text(members),
             "removals": removals.as_ref().map(Removals::to_string),
+            "holders": holders.as_ref().map(Holders::to_string),
             "is_resolving": is_resolving,
             "expects": expects,
         });
@@ -206,6 +211,7 @@ impl Hello {
             cluster_id: ClusterId::parse(value["cluster_id"].as_str()?)?,
             members: marks_of_text(value["members"].as_str()?)?,
             removals: value["removals"].as_str().and_then(Removals::parse),
+            holders: value["holders"].as_str().and_then(Holders::parse),
             is_resolving: value["is_resolving"] == true,
             expects: if value["expects"].is_null() { None } else { Some(expectation(&value["expects"])?) },
         })
@@ -225,6 +231,10 @@ impl NodePlace {
 
     pub fn is_in_rack_of(&self, other: &NodePlace) -> bool {
         (&self.datacenter, &self.rack) == (&other.datacenter, &other.rack)
+    }
+
+    pub(super) fn member_in<'t>(&self, topology: &'t Topology) -> Option<&'t Node> {
+        topology.node(topology.holder(&self.datacenter, &self.rack, *self.tokens.first()?)?)
     }
 
     fn json(&self) -> Value {

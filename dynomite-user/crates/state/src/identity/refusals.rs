@@ -116,7 +116,7 @@ impl Refusals {
             // The other node is not the expected one, which says nothing about this one.
             MismatchKind::Place => false,
             // No vote changes an operator's order.
-            MismatchKind::Removed => false,
+            MismatchKind::Removed | MismatchKind::Replaced => false,
         };
         let (mut agreeing, mut against) = (1, Vec::new());
         let mut disowning = Vec::new();

@@ -15,6 +15,7 @@ use dynomite_ring::Node;
 
 use super::cluster_id::{address_mark, place_mark};
 use super::hello::{Hello, NodePlace};
+use super::holders::Tenure;
 use super::verdict::MismatchKind;
 use super::{Verifier, VerifierState, address_of};
 
@@ -168,6 +169,7 @@ impl Verifier {
         let mut state = self.state();
         let address = state.profile.address.clone();
         state.removals.give_place(&NodePlace::of(own), &address, true);
+        state.tenure = Tenure::New;
         state.refusals.remove_kind(MismatchKind::Removed);
         self.redial();
     }

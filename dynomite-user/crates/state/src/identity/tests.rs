@@ -273,3 +273,55 @@ fn a_removed_node_of_an_earlier_release_is_not_refused() {
     let earlier = Hello { removals: None, ..b.verifier.hello(&b.topology) };
     assert_eq!(handshake.answer(earlier.payload().as_bytes()).1, Ok(()));
 }
+
+/// Starts a node at the place of `b` with the saved holders of another process, or with an empty directory.
+fn in_second_place(host: &str, before: Option<&Process>) -> Process {
+    let process = start(&format!("{host}=d/s:1 a=d/r:1"), |profile| profile.cluster_name = Some("one".into()));
+    if let Some(before) = before {
+        process.verifier.restore_holders(Holders::parse(&before.verifier.holders().unwrap().to_string()).unwrap());
+    }
+    process
+}
+
+/// The member lists the node, which then holds its place and announces that.
+fn admit(member: &mut Process, node: &Process) {
+    member.verifier.hold_place(member.topology.own());
+    member.topology = Topology::build(member.topology.own().clone(), vec![node.topology.own().clone()]).unwrap().into();
+    assert_eq!(call(node, member), Ok(()));
+    node.verifier.hold_place(node.topology.own());
+    assert_eq!(call(node, member), Ok(()));
+}
+
+#[test]
+fn a_replaced_node_is_refused_by_every_member_and_also_at_a_new_address() {
+    let [mut a, b, c] = [0, 1, 2].map(of_three);
+    admit(&mut a, &b);
+    admit(&mut a, &in_second_place("x", None));
+    assert_eq!(call(&a, &b), Err(MismatchKind::Replaced));
+    assert!(!a.verifier.is_replaced() && !b.verifier.is_replaced(), "anybody can call");
+    assert_eq!(call(&in_second_place("y", Some(&b)), &a), Err(MismatchKind::Replaced));
+    c.verifier.hold_place(c.topology.own());
+    assert_eq!([call(&c, &a), call(&b, &c)], [Ok(()), Err(MismatchKind::Replaced)]);
+    assert!(b.verifier.is_replaced() && !b.verifier.hold_place(b.topology.own()));
+    admit(&mut a, &in_second_place("b", None));
+}
+
+#[test]
+fn a_holder_may_change_its_address_and_crash_before_it_saves_that() {
+    let [mut a, mut holder] = [0, 1].map(of_three);
+    admit(&mut a, &holder);
+    for host in ["x", "y", "b", "b", "x"] {
+        admit(&mut a, &in_second_place(host, Some(&holder)));
+        holder = in_second_place(host, Some(&holder));
+        admit(&mut a, &holder);
+    }
+}
+
+#[test]
+fn a_caller_that_is_no_member_replaces_nobody() {
+    let ([mut a, b], stranger) = ([0, 1].map(of_three), in_second_place("x", None));
+    admit(&mut a, &b);
+    assert_eq!(call(&stranger, &a), Ok(()));
+    assert!(stranger.verifier.hold_place(stranger.topology.own()));
+    assert_eq!([call(&stranger, &a), call(&a, &stranger), call(&b, &a)], [Ok(()); 3]);
+}

@@ -33,10 +33,14 @@ pub enum MismatchKind {
     Place,
     /// An operator has removed one of the two nodes.
     Removed,
+    /// Another node has had the place of one of the two.
+    Replaced,
 }
 
 /// The end of the text of `MismatchKind::Removed`.
 pub const WAS_REMOVED: &str = " was removed from the cluster";
+/// The end of the text of `MismatchKind::Replaced`.
+pub const WAS_REPLACED: &str = " was replaced by another node";
 
 /// Why a link is refused. The text is the same at both ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,8 +120,12 @@ pub(super) fn judge(caller: &Hello, expects: &Expectation, callee: &Hello) -> Re
     callee.removals.iter().for_each(|theirs| removals.merge(theirs, true));
     // A node of a release without removals could never be added again.
     let is_removed = |one: &Hello| one.removals.is_some() && removals.refuses(&one.place, &one.profile.address);
-    match [(caller, from), (callee, to)].into_iter().find(|(one, _)| is_removed(one)) {
-        Some((_, address)) => refuse(MismatchKind::Removed, format!("{address}{WAS_REMOVED}")),
+    let ends = [(caller, callee, from), (callee, caller, to)];
+    if let Some((.., address)) = ends.iter().find(|(one, ..)| is_removed(one)) {
+        return refuse(MismatchKind::Removed, format!("{address}{WAS_REMOVED}"));
+    }
+    match ends.iter().find(|(one, other, _)| other.outdates(one)) {
+        Some((.., address)) => refuse(MismatchKind::Replaced, format!("{address}{WAS_REPLACED}")),
         None => Ok(()),
     }
 }
