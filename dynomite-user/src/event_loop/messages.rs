@@ -153,6 +153,7 @@ pub(super) impl Worker {
                 Ok(ControlMessage::Datastore(address)) => self.move_datastore(address),
                 Ok(ControlMessage::UnixSocket(socket)) => self.io.unix_socket = Some(socket),
                 Ok(ControlMessage::Topology(topology, unconfirmed)) => {
+                    self.end_links_of_ousted(&topology);
                     let gone = self.io.peers.set_topology(&topology, &self.stats);
                     self.coordinator.set_topology(topology);
                     self.coordinator.follow_ring_with_caches(&mut self.io);

@@ -173,6 +173,37 @@ fn a_replaced_host_that_first_returns_while_its_successor_is_down_needs_an_opera
 }
 
 #[test]
+fn a_frozen_host_that_was_replaced_or_removed_stops_serving_when_it_resumes() {
+    for is_replaced in [true, false] {
+        let root = tempfile::tempdir().unwrap();
+        let (mut site, new) = (Site::new(root.path().join("c")), Host::fresh());
+        let hosts = site.init(1);
+        let Some(()) = site.start(&hosts) else { return };
+        let (file, old) = (site.file(hosts[0]), hosts[2]);
+        run(&file, "admin check --wait", 0);
+        let (node, _datastore) = site.take(old);
+        node.signal(Signal::SIGSTOP);
+        until("the node is down", || {
+            site.running.iter().all(|(one, _)| {
+                let log = one.log();
+                let about = format!("the peer at {}:8101 is ", old.0);
+                log.rfind(&format!("{about}unreachable")) > log.rfind(&format!("{about}connected"))
+            })
+        });
+        if is_replaced {
+            site.init_with(&format!("--replace {}={}", old.0, new.0), 0);
+            site.start(&[new]);
+        } else {
+            run(&file, &format!("admin remove {} --force", old.0), 0);
+        }
+        run(&file, "admin check --wait", 0);
+        node.signal(Signal::SIGCONT);
+        let text = if is_replaced { "this node is a duplicate" } else { "an operator has removed this node" };
+        assert!(holds_within(Duration::from_secs(10), || node.log().contains(text)), "{}", node.log());
+    }
+}
+
+#[test]
 fn a_member_that_starts_with_the_token_of_its_neighbour_exits_and_disturbs_nobody() {
     let root = tempfile::tempdir().unwrap();
     let mut site = Site::new(root.path().join("c"));

@@ -125,7 +125,7 @@ impl Handshake {
         match verdict.as_ref().map_err(|mismatch| mismatch.kind) {
             Ok(()) => verifier.merge_holders(&theirs, &address, topology),
             Err(MismatchKind::Replaced) if is_member && theirs.outdates(&own) => {
-                verifier.state().tenure = Tenure::Replaced
+                verifier.state().tenure = Tenure::Replaced;
             }
             _ => {}
         }
@@ -215,8 +215,8 @@ impl Verifier {
         self.state().hello(NodePlace::of(topology.own()), members)
     }
 
-    /// The callee's half of a handshake. `own`: the message that it has sent.
-    pub fn on_call(&self, own: &Hello, payload: &[u8], topology: &Topology, now: Moment) -> Result<(), Mismatch> {
+    /// The callee's half of a handshake. `own`: the message that it has sent. Returns the caller's advertised address.
+    pub fn on_call(&self, own: &Hello, payload: &[u8], topology: &Topology, now: Moment) -> Result<String, Mismatch> {
         let theirs = Hello::parse(payload).ok_or_else(|| Mismatch::invalid("a caller"))?;
         let expects = theirs.expects.as_ref().ok_or_else(|| Mismatch::invalid("a caller"))?;
         let verdict = judge(&theirs, expects, own);
@@ -232,7 +232,7 @@ impl Verifier {
                 self.redial();
             }
         }
-        verdict
+        verdict.map(|()| theirs.profile.address)
     }
 
     /// Judges the answer of a node that a seed provider knows only by its address. Nothing is recorded.

@@ -8,8 +8,10 @@ use dynomite_protocol::Decoder;
 use dynomite_protocol::codec::is_of_a_limit;
 use dynomite_protocol::peer::matching::Responder;
 use dynomite_protocol::peer::{DecodedRequest, Message, PeerServerCodec};
+use dynomite_ring::{Node, Topology};
+use dynomite_state::identity::address_of;
 use dynomite_state::inbox::is_empty_announcement;
-use dynomite_state::{Generation, GossipKind, Hello, PeerDirectory, ReceivedGossip};
+use dynomite_state::{Generation, GossipKind, Hello, NodePlace, PeerDirectory, ReceivedGossip};
 
 use super::transport::Socket;
 use super::worker::{Host, Worker};
@@ -59,6 +61,8 @@ pub struct PeerServer {
     generation: Option<Generation>,
     /// The message that this node has sent, until the sender has answered.
     hello: Option<Box<Hello>>,
+    /// The address that the sender has given in an accepted handshake.
+    caller: Option<String>,
 }
 
 impl Role {
@@ -86,6 +90,7 @@ impl PeerServer {
             is_delegated: false,
             generation: None,
             hello: None,
+            caller: None,
         }
     }
 
@@ -261,9 +266,30 @@ impl<H: Host> Worker<H> {
         let sent = self.peer_mut(index).and_then(|peer| peer.hello.take());
         let (verifier, topology) = (&self.control.members.verifier, self.coordinator.topology());
         let own = sent.map_or_else(|| verifier.hello(topology), |sent| *sent);
-        if verifier.on_call(&own, payload, topology, self.io.now).is_err() {
+        let Ok(caller) = verifier.on_call(&own, payload, topology, self.io.now) else {
             self.review_exclusion();
-            self.end_peer(index, Stat::peer_strangers_refused);
+            return self.end_peer(index, Stat::peer_strangers_refused);
+        };
+        if let Some(peer) = self.peer_mut(index) {
+            peer.caller = Some(caller);
+        }
+    }
+
+    /// Closes the connections of the members that the next ring has replaced or removed. Such a node may only be frozen, and
+    /// learns from its next handshake that it must not serve.
+    pub fn end_links_of_ousted(&mut self, next: &Topology) {
+        let is_ousted = |node: &&Node| {
+            next.find(&node.host, node.port).is_none()
+                && (NodePlace::of(node).member_in(next).is_some() || self.control.members.verifier.is_removed(node))
+        };
+        let peers = self.coordinator.topology().nodes().skip(1).map(|(_, node)| node);
+        let ousted: Vec<String> = peers.filter(is_ousted).map(address_of).collect();
+        for address in &ousted {
+            let is_its = |role: &Role| matches!(role, Role::Peer(peer) if peer.caller.as_ref() == Some(address));
+            let links = self.io.clients.iter().filter(|(_, client)| is_its(&client.role)).map(|(index, _)| index);
+            for index in links.collect::<Vec<usize>>() {
+                self.end_peer(index, Stat::peer_strangers_refused);
+            }
         }
     }
 

@@ -233,7 +233,7 @@ impl NodePlace {
         (&self.datacenter, &self.rack) == (&other.datacenter, &other.rack)
     }
 
-    pub(super) fn member_in<'t>(&self, topology: &'t Topology) -> Option<&'t Node> {
+    pub fn member_in<'t>(&self, topology: &'t Topology) -> Option<&'t Node> {
         topology.node(topology.holder(&self.datacenter, &self.rack, *self.tokens.first()?)?)
     }
 

@@ -54,7 +54,7 @@ fn call(caller: &Process, callee: &Process) -> Result<(), MismatchKind> {
     let first = callee.verifier.hello(&callee.topology);
     let (second, verdict) = handshake.answer(first.payload().as_bytes());
     let payload = second.splitn(2, |byte| *byte == b'\n').nth(1).unwrap();
-    assert_eq!(callee.verifier.on_call(&first, payload, &callee.topology, Moment(0)), verdict);
+    assert_eq!(callee.verifier.on_call(&first, payload, &callee.topology, Moment(0)).map(drop), verdict);
     verdict.map_err(|mismatch| mismatch.kind)
 }
 
