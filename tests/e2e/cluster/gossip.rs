@@ -97,6 +97,18 @@ fn a_node_leaves_and_may_come_back() {
     until("it is back", || others.iter().all(|member| seen(&member.node) == (3, 2)));
 }
 
+/// Its first stamps are not above that of its departure.
+#[test]
+fn a_node_that_returns_right_after_it_has_left_waits_for_no_gossip_interval() {
+    let shape = Shape::embedded(1, 3, 1).line("enable_gossip: true").line("gos_interval: 600000");
+    let mut cluster = Cluster::start(shape).expect("embedded datastores are always there");
+    let (others, leaving) = cluster.members.split_at_mut(2);
+    assert_eq!(leaving[0].node.get("/leave/now"), "OK\r\n");
+    until("the others have two members", || others.iter().all(|member| seen(&member.node) == (2, 1)));
+    leaving[0].node.restart();
+    until("it is back", || others.iter().all(|member| seen(&member.node) == (3, 2)));
+}
+
 #[test]
 fn a_leaving_node_serves_until_the_others_have_their_data() {
     let cluster = Cluster::start(Shape::embedded(1, 2, 1).line("enable_gossip: true")).expect("embedded datastores");

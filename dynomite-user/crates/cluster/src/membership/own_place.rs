@@ -19,6 +19,8 @@ pub(super) struct OwnPlace {
     votes: Vec<(String, bool)>,
     /// The newest table has another member here, which may be down.
     has_rival: bool,
+    /// The newest table has this node only as one that has left.
+    is_taken_for_left: bool,
     /// The last other node that a table had here.
     replaced: Option<Node>,
     refusal: Option<ClaimRefusal>,
@@ -102,6 +104,11 @@ impl Membership {
         self.is_listed() && !self.own_place.has_rival && self.own_place.votes.iter().all(|(_, is_against)| !is_against)
     }
 
+    /// Returns true if a member has not noticed this node's return. It ignores stamps up to that of the departure.
+    pub fn is_taken_for_left(&self) -> bool {
+        self.own_place.is_taken_for_left
+    }
+
     /// `listed`: the entry that `displace_in` has given this node's address.
     pub(super) fn count_vote(
         &mut self,
@@ -129,6 +136,8 @@ impl Membership {
         }
         let is_listed = table.iter().any(|announced| is_here(announced) && announced.state != NodeState::Left);
         let own = self.as_advertised();
+        self.own_place.is_taken_for_left = !is_listed
+            && table.iter().any(|one| one.state == NodeState::Left && is_same_address(&own, &one.node, observed));
         let is_in_other_rack = |other: &Announcement| {
             other.is_complete && !is_in_rack_of(&own, &other.node) && is_same_address(&own, &other.node, observed)
         };

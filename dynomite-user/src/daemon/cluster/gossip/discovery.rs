@@ -4,7 +4,7 @@ use dynomite_base::Stat;
 use dynomite_cluster::gossip::reports::unreached_text;
 use dynomite_cluster::{Membership, Observed as _, RingKnowledge};
 use dynomite_replication::ClusterEnvironment as _;
-use dynomite_ring::PeerId;
+use dynomite_ring::{NodeState, PeerId};
 use dynomite_state::fence::WAIT_MAX;
 
 use super::{Gossip, GossipTarget};
@@ -70,9 +70,12 @@ impl Gossip {
         self.knowledge != RingKnowledge::Known && self.first_table_at.is_some() && !self.is_late()
     }
 
-    /// Asks again while the ring is not known, or this node's place is contested. Call this every second.
+    /// Asks again while the ring is not known, or the members have not given this node its place. Call this every second.
     pub fn discover(&mut self, membership: &Membership) {
-        if self.knowledge != RingKnowledge::Known || membership.is_contested() {
+        let is_overlooked = membership.is_taken_for_left()
+            && self.cluster.control.node.state() != NodeState::Left
+            && !self.cluster.control.fence.is_on();
+        if self.knowledge != RingKnowledge::Known || membership.is_contested() || is_overlooked {
             self.rounds.has_news(self.clock.now());
         }
         if self.knowledge == RingKnowledge::Known {
