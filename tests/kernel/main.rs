@@ -5,6 +5,7 @@ mod adoption;
 mod backlog;
 mod cgroup;
 mod client_shortcut;
+mod clock;
 mod datastore_health;
 mod guard;
 mod installed;

@@ -104,6 +104,28 @@ fn a_leader_whose_clock_is_ahead_frees_no_lock_and_gets_its_keys_back() {
 }
 
 #[test]
+fn a_leader_whose_clock_jumps_ahead_and_back_while_it_is_frozen_frees_no_lock() {
+    for (jump, is_on_its_way) in [(YEAR, false), (YEAR, true), (90_000, false), (90_000, true)] {
+        let case = || {
+            let mut world = cluster(&[3], false);
+            let leader = world.leader().unwrap();
+            ask(&mut world, leader, 0, &format!("{QUORUM};SET lock first EX 60;SET session kept EX 60"));
+            world.nodes[leader].datastore_paused_until = world.now + 150;
+            world.send(leader, 0, &words("SET lock second NX EX 60"));
+            world.run(if is_on_its_way { 10 } else { 0 });
+            (world.nodes[leader].paused_until, world.nodes[leader].jump) = (world.now + 300, jump);
+            world.run(100);
+            world.nodes[leader].jump = 0;
+            world.run(4000);
+            (replies(&mut world, 0), values(&mut world, "session").concat())
+        };
+        let [right, wrong] = with_and_without(Rule::WrongClock, case);
+        assert_eq!(right, ("$-1\r\n".to_owned(), "kept".repeat(3)), "{jump} {is_on_its_way}");
+        assert_eq!(wrong.0, "+OK\r\n", "{jump} {is_on_its_way}");
+    }
+}
+
+#[test]
 fn a_write_that_meets_a_jump_of_the_clock_on_its_way_gets_the_right_deadline() {
     for (level, jump) in [("dc_one", YEAR), ("dc_one", -90_000), ("dc_quorum", YEAR), ("dc_quorum", -90_000)] {
         let mut world = cluster(&[3], false);
@@ -258,6 +280,8 @@ fn a_pause_is_not_taken_for_a_difference_of_clocks() {
 
 #[test]
 fn seeds_in_which_clocks_jump_pass() {
+    // In this seed the clock jumps ahead and back while its node is paused.
+    assert_eq!(crate::run(WIDE + 9519, &[], None), Ok(()));
     for seed in 0..4 {
         assert_eq!(crate::run(WIDE | seed, &[Fault::ClockJump; 3], None), Ok(()), "seed {seed}");
     }

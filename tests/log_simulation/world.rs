@@ -1,5 +1,6 @@
 //! The nodes with their datastores and files. It does for each writer what the daemon's thread does.
 
+mod alarms;
 mod settled;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -10,6 +11,7 @@ use dynomite_log::{Limits, Output, Settings, Version, Writer};
 use dynomite_protocol::{Databases, Protocol};
 use dynomite_ring::{ConsistencyLevel, HashTag, Partitioner, PeerId, TokenSet};
 
+use self::alarms::AlarmTimers;
 use crate::cache::Listing;
 use crate::cost::Meter;
 use crate::datastore::{Datastore, Policy, Work};
@@ -59,6 +61,7 @@ pub struct Node {
     pub skew: i64,
     /// A further error, which is so large that the other replicas must take nothing from this clock.
     pub jump: i64,
+    pub alarms: AlarmTimers,
     /// The time for which its monotonic clock has stood still.
     pub suspended: u64,
     /// The next write to the log fails.
@@ -208,7 +211,7 @@ impl World {
         writer.set_time(self.moment(at), self.wall_millis(at) * 1000);
         let worker = Worker::new(self.topology(at), protocol, self.level, self.moment(at));
         let node = &mut self.nodes[at];
-        (node.worker, node.started_at) = (Some(worker), self.now);
+        (node.worker, node.started_at, node.alarms) = (Some(worker), self.now, AlarmTimers::default());
         (node.writer, node.is_stopping, node.forgets) = (Some(writer), false, false);
         self.learn_ring(at);
     }
@@ -297,6 +300,7 @@ impl World {
         let (millis, node) = (self.wall_millis(at), &mut self.nodes[at]);
         node.datastore.policy = node.policy;
         node.datastore.set_clock(millis);
+        node.alarms.on_second(millis / 1000);
         if self.now % 1000 == 100 * at as u64 % 1000 {
             node.files.sync();
             node.saves.truncate(1);
@@ -358,8 +362,13 @@ impl World {
 
     fn run_writer(&mut self, at: usize) {
         let (now, moment, wall) = (self.now, self.moment(at), self.wall_millis(at) * 1000);
-        let Some(writer) = &mut self.nodes[at].writer else { return };
+        let node = &mut self.nodes[at];
+        let Some(writer) = &mut node.writer else { return };
         writer.set_time(moment, wall);
+        if let Some(lead) = node.alarms.renew(wall / 1_000_000) {
+            writer.on_clock_returned(lead);
+            node.has_news = true;
+        }
         if self.nodes[at].worker.as_ref().is_some_and(Worker::has_work) {
             self.run_worker(at);
         }

@@ -32,8 +32,8 @@ const SECOND_DIAL: Duration = Duration::from_millis(300);
 /// A link whose receiver has left more than the largest request unread is closed. The receiver fetches the entries later.
 /// Only a relay or a node of the oldest version gets so far, because writes otherwise wait for a congested link.
 const UNSENT_MAX: usize = 640 << 20;
-/// The tokens below this one belong to the waker and the datastore.
-pub const FIRST_TOKEN: usize = 3;
+/// The tokens below this one belong to the waker, the datastore and the alarms.
+pub const FIRST_TOKEN: usize = 4;
 
 struct Link {
     pipe: Pipe,

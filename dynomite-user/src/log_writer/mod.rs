@@ -1,6 +1,7 @@
 //! The thread of the log's writer: it gives `dynomite_log::Writer` its sockets, its files and its time.
 //! Owns: the order of the output. Records are written before anything that depends on them is sent.
 
+mod alarms;
 mod ending;
 mod files;
 mod handle;
@@ -26,6 +27,7 @@ use dynomite_ring::Topology;
 use mio::{Events, Poll, Registry, Token};
 use tokio::sync::oneshot;
 
+use alarms::AlarmTimers;
 use files::Files;
 pub use handle::{Command, Inbox, Options, Prepared, Surroundings, prepare};
 use links::{FIRST_TOKEN, Links};
@@ -37,6 +39,7 @@ type Key = Box<[u8]>;
 const WAKER: Token = Token(0);
 const DATASTORE: Token = Token(1);
 const LISTING: Token = Token(2);
+const ALARM: Token = Token(3);
 /// The interval for dialling, and for looking at the members and at the node's state.
 const MAINTENANCE: Duration = Duration::from_millis(25);
 const DATASTORE_REDIAL: Duration = Duration::from_millis(50);
@@ -101,12 +104,15 @@ struct Thread {
     /// The keys of the last `Command::Copy`, and who waits for them.
     copying: Option<(Vec<Key>, Sender<()>)>,
     end_timer: EndTimer,
+    alarms: AlarmTimers,
     is_stopping: bool,
     now: Moment,
 }
 
 impl Thread {
     fn new(prepared: Prepared, options: Options, writer: Writer, surroundings: Box<dyn Surroundings>) -> Thread {
+        let alarms = AlarmTimers::new(&prepared.registry, ALARM)
+            .inspect_err(|error| tracing::warn!("a short jump of the clock cannot be noticed: {error}"));
         Thread {
             poll: Some(prepared.poll),
             registry: prepared.registry,
@@ -133,6 +139,7 @@ impl Thread {
             ring_waiters: Vec::new(),
             copying: None,
             end_timer: EndTimer::default(),
+            alarms: alarms.unwrap_or_default(),
             is_stopping: false,
             now: Moment(0),
         }
@@ -162,10 +169,16 @@ impl Thread {
     /// Passes the events to the writer.
     fn advance(&mut self, events: &Events, has_more: bool) -> Output {
         self.look_at_clock();
+        let has_alarm = events.iter().any(|event| event.token() == ALARM);
+        if (has_alarm || self.maintains_at <= self.now)
+            && let Some(lead) = self.alarms.renew(has_alarm)
+        {
+            self.writer.on_clock_returned(lead);
+        }
         for event in events {
             let is_closed = event.is_read_closed() || event.is_error();
             match event.token() {
-                WAKER => {}
+                WAKER | ALARM => {}
                 DATASTORE => self.read_datastore(is_closed),
                 LISTING => self.read_listing(),
                 Token(token) => _ = self.links.on_event(token - FIRST_TOKEN, is_closed, &mut self.writer, self.now),

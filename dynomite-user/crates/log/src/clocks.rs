@@ -6,12 +6,15 @@
 //!
 //! The datastore's clock sets the deadlines. So if that differs from the host's, it counts as this node's wall clock.
 
+mod alarms;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dynomite_base::Moment;
 use serde::{Deserialize, Serialize};
 
+pub use self::alarms::Alarms;
 use crate::members::Members;
 use crate::position::NodeId;
 use crate::rules::Rule;
@@ -82,6 +85,8 @@ pub struct Clocks {
     jumped_at: Option<Moment>,
     /// The last second that the clock has shown while it was ahead. The datastore may have expired all keys up to that time.
     ahead_until: u64,
+    /// When `Alarms` have last shown a jump that no reading has seen.
+    returned_at: Moment,
 }
 
 fn epoch(wall_micros: u64, at: Moment) -> i64 {
@@ -186,6 +191,18 @@ impl Clocks {
     /// The marker keeps that second, because a clock is often corrected while its node is down.
     pub fn see_ahead_until(&mut self, second: u64) {
         self.ahead_until = self.ahead_until.max(second);
+    }
+
+    /// The clock was ahead by up to `lead` since the last reading, and has returned.
+    pub fn on_returned(&mut self, lead: Duration, now: Moment, wall_micros: u64) {
+        if Rule::WrongClock.holds() {
+            self.see_ahead_until(wall_micros / 1_000_000 + lead.as_secs());
+            self.returned_at = now;
+        }
+    }
+
+    pub fn has_returned_since(&self, since: Moment) -> bool {
+        since < self.returned_at
     }
 
     /// Returns true if the clock was ahead and has been set back, so that the datastore lacks keys that still live.

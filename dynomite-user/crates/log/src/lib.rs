@@ -87,7 +87,7 @@ mod watches;
 mod writer;
 
 pub use batch::Frames;
-pub use clocks::DIFFERENCE_MAX as CLOCK_DIFFERENCE_MAX;
+pub use clocks::{Alarms, DIFFERENCE_MAX as CLOCK_DIFFERENCE_MAX};
 pub use effect::{FUNCTIONS, Value};
 pub use fault::NodeFacts;
 pub use loss::Loss;

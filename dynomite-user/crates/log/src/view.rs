@@ -96,8 +96,17 @@ impl View {
         let has_deputy = || {
             self.version >= Version::HISTORIES && self.members.group().any(|id| self.peers.follows_log(id, self.now))
         };
-        self.clocks.is_wrong() && self.members.group().any(|id| self.clocks.is_right(id))
+        self.clocks.is_wrong() && self.has_right_clock_nearby()
             || self.clocks.is_doubted(self.now, has_deputy) && may_be_outvoted()
+    }
+
+    /// Returns true if the clock has jumped during a batch, so that another replica must execute its calls.
+    pub fn has_mistimed(&self, sent_at: Moment) -> bool {
+        self.defers_to_clock() || self.clocks.has_returned_since(sent_at) && self.has_right_clock_nearby()
+    }
+
+    fn has_right_clock_nearby(&self) -> bool {
+        self.members.group().any(|id| self.clocks.is_right(id))
     }
 
     #[inline]

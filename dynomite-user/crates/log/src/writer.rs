@@ -141,6 +141,11 @@ impl Writer {
         }
     }
 
+    /// `Alarms` have shown this lead of the clock. Call it before the datastore's next reply is passed on.
+    pub fn on_clock_returned(&mut self, lead: Duration) {
+        self.each(|Shard { cx: Context { view, .. }, .. }| view.clocks.on_returned(lead, view.now, view.wall_micros));
+    }
+
     /// The caller has needed this time for the files of an output, whose answers have waited for that.
     pub fn on_files_written(&mut self, took: Duration, output: &mut Output) {
         self.cx.view.on_disk += took;

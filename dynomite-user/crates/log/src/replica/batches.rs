@@ -291,7 +291,7 @@ impl Replica {
         // The log keeps the entry, and counts only its length.
         effects.shrink_to_fit();
         // The clock has jumped during the batch, so its deadlines and its reads may be wrong.
-        let is_mistimed = (flight.has_writes || !flight.jobs.is_empty()) && cx.defers_to_clock();
+        let is_mistimed = (flight.has_writes || !flight.jobs.is_empty()) && cx.has_mistimed(flight.sent_at);
         if is_mistimed && flight.decides() {
             self.election.step_down("its clock has jumped during a decision");
         }
