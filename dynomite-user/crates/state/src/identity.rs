@@ -281,6 +281,9 @@ impl Verifier {
     /// Returns why the cluster refuses this node. `None`: it does not.
     pub fn exclusion(&self, members: impl Iterator<Item = Voter>, now: Moment) -> Option<Mismatch> {
         let state = self.state();
+        if state.tenure == Tenure::Replaced {
+            return Some(Mismatch::replaced(&state.profile.address));
+        }
         let process = |address: &str| state.verified.get(address).map(|peer| peer.process);
         state.refusals.exclusion(members, process, now)
     }

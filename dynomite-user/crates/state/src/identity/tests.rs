@@ -303,6 +303,8 @@ fn a_replaced_node_is_refused_by_every_member_and_also_at_a_new_address() {
     c.verifier.hold_place(c.topology.own());
     assert_eq!([call(&c, &a), call(&b, &c)], [Ok(()), Err(MismatchKind::Replaced)]);
     assert!(b.verifier.is_replaced() && !b.verifier.hold_place(b.topology.own()));
+    let exclusion = |one: &Process| one.verifier.exclusion(std::iter::empty(), Moment(0)).map(|why| why.kind);
+    assert_eq!([&a, &b, &c].map(exclusion), [None, Some(MismatchKind::Replaced), None]);
     admit(&mut a, &in_second_place("b", None));
 }
 

@@ -56,6 +56,10 @@ impl Mismatch {
         Mismatch { kind: MismatchKind::Place, text }
     }
 
+    pub(super) fn replaced(address: &str) -> Mismatch {
+        Mismatch { kind: MismatchKind::Replaced, text: format!("{address}{WAS_REPLACED}") }
+    }
+
     pub(super) fn invalid(sender: &str) -> Mismatch {
         Mismatch { kind: MismatchKind::Cluster, text: format!("{sender} has sent an invalid handshake") }
     }
@@ -125,7 +129,7 @@ pub(super) fn judge(caller: &Hello, expects: &Expectation, callee: &Hello) -> Re
         return refuse(MismatchKind::Removed, format!("{address}{WAS_REMOVED}"));
     }
     match ends.iter().find(|(one, other, _)| other.outdates(one)) {
-        Some((.., address)) => refuse(MismatchKind::Replaced, format!("{address}{WAS_REPLACED}")),
+        Some((.., address)) => Err(Mismatch::replaced(address)),
         None => Ok(()),
     }
 }
