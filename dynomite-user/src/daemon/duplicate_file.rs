@@ -22,7 +22,8 @@ pub fn check(config: &Config) -> anyhow::Result<()> {
     let Some(path) = state_file::path(config, PREFIX).filter(|path| path.exists()) else { return Ok(()) };
     bail!(
         "another node has replaced this one, so its keys and its log are outdated; disable its service, or empty its \
-         state_directory and its datastore to use it as a new node; if the other node is the outdated one, stop that and delete {}",
+         state_directory and its datastore to use it as a new node; if the other node is outdated, or has this one's token by \
+         mistake, stop that and delete {}",
         path.display()
     )
 }

@@ -22,6 +22,17 @@ pub fn judge(node: &MemberRow, report: &NodeReport, reports: &Reports<'_>) -> Op
         (&one.member.datacenter, &one.member.rack, &one.tokens) == (&node.datacenter, &node.rack, &node.tokens)
     };
     let is_unknown = report.figures.is_excluded && known().all(|one| one.member.address != node.address());
-    let successor = known().find(has_place).filter(|one| is_unknown && one.member.up)?;
-    Some((format!("{} has replaced this node", successor.member.address), STOP))
+    let holder = &known().find(has_place).filter(|_| is_unknown)?.member;
+    if holder.up {
+        return Some((format!("{} has replaced this node", holder.address), STOP));
+    }
+    // This node may also be the holder's successor. Other findings then name a wrong file or certificate.
+    let has_other_cause = !report.server.certificates.is_empty() || !report.figures.mismatches.is_empty();
+    (!has_other_cause).then(|| {
+        let finding = format!("the members refuse this node, and have {}, which is down, at its place", holder.address);
+        (
+            finding,
+            "if that node has replaced this one, stop this one and start that one; otherwise read this node's log",
+        )
+    })
 }

@@ -11,6 +11,8 @@ use crate::admin::status::{MemberRow, NodeReport};
 
 /// A list names so many nodes.
 const NAMED_MAX: usize = 8;
+const IF_REPLACED: &str = "if you have replaced that host, disable its service; otherwise a member has taken its token \
+                           by mistake: see docs/membership.md";
 
 /// The node that reports a fault, the other end, and the reason if there is one.
 type Fault<'a> = (String, String, &'a str);
@@ -23,10 +25,7 @@ pub(super) fn judge(members: &[MemberRow], reports: &Reports<'_>, found: &mut Fi
         report.figures.mismatches.iter().map(move |(peer, why)| (address.clone(), peer.clone(), why.as_str()))
     });
     let mut refusals: Vec<Fault<'_>> = refusals.collect();
-    for (end, fact, advice) in [
-        (WAS_REMOVED, "still runs", HOW_TO_ADD),
-        (WAS_REPLACED, "was started again", "disable the service on that host"),
-    ] {
+    for (end, fact, advice) in [(WAS_REMOVED, "still runs", HOW_TO_ADD), (WAS_REPLACED, "has run again", IF_REPLACED)] {
         let former = refusals.extract_if(.., |(.., why)| why.ends_with(end));
         let former: BTreeMap<&str, String> = former.map(|(address, _, why)| (why, address)).collect();
         for (why, address) in former {

@@ -209,9 +209,18 @@ fn a_node_that_is_no_member_any_more_gets_one_line() {
         (member.is_asked, member.host, member.tokens, member.lag) = (true, "old".into(), vec![9], Some(60));
         member.report.as_mut().unwrap().figures.is_excluded = true;
     });
-    for (text, start) in
-        [(left, "PROBLEM  b:1: the node has left"), (replaced, "PROBLEM  old:1: b:1 has replaced this node")]
-    {
+    let down = {
+        let mut members = five();
+        (members[0].is_asked, members[0].host, members[0].tokens) = (true, "old".into(), vec![0]);
+        report_of(&mut members, 0).figures.is_excluded = true;
+        (1..5).for_each(|at| report_of(&mut members, at).ring[0].member.up = false);
+        text(&judge(&members))
+    };
+    for (text, start) in [
+        (left, "PROBLEM  b:1: the node has left"),
+        (replaced, "PROBLEM  old:1: b:1 has replaced this node"),
+        (down, "PROBLEM  old:1: the members refuse this node, and have a:1, which is down, at its place"),
+    ] {
         assert!(text.starts_with(start) && text.lines().count() == 2, "{text}");
     }
 }

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use dynomite_state::fence::EXCLUDED;
+
 use super::figures::Filling;
 use super::members::{MemberRow, NodeReport};
 use super::units::{bytes, duration};
@@ -66,14 +68,10 @@ pub fn text(members: &[MemberRow]) -> String {
     }
     let logs = members.iter().filter_map(|member| Some((member, member.report.as_ref()?.figures.log.as_ref()?)));
     for (number, (member, log)) in logs.enumerate() {
-        let _ = writeln!(
-            out,
-            "{}{}:{}  {}",
-            if number == 0 { "\nLog\n" } else { "" },
-            member.host,
-            member.port,
-            log.text(members)
-        );
+        // A refused node would blame the healthy members for its lack of a leader.
+        let is_excluded = member.report.as_ref().is_some_and(|report| report.figures.is_excluded);
+        let text = if is_excluded { EXCLUDED.to_owned() } else { log.text(members) };
+        let _ = writeln!(out, "{}{}:{}  {text}", if number == 0 { "\nLog\n" } else { "" }, member.host, member.port);
     }
     let filling = members.iter().filter_map(|member| Some((member, member.report.as_ref()?.figures.filling.as_ref()?)));
     for (member, Filling { percent, keys, keys_per_second, seconds_left }) in filling {
@@ -203,6 +201,18 @@ mod tests {
         {"name":"10.0.0.2","host":"10.0.0.2","port":8101,"token":2147483648,"state":"STANDBY"}]},
         {"name":"r2","servers": [{"name":"n3","host":"n3","port":8101,"token":7,"state":"DOWN"}]}]},
         {"name":"dc2","racks": [{"name":"x","servers": [{"name":"c","host":"c","port":8101,"token":3}]}]}]}"#;
+
+    #[test]
+    fn a_refused_node_blames_no_member_for_its_lack_of_a_leader() {
+        let line = |is_excluded| {
+            let log = Some(LogStatus { enabled: true, awaited: "n3:8101".into(), ..LogStatus::default() });
+            let figures = Figures { log, is_excluded, ..Figures::default() };
+            let report = Some(NodeReport { figures, ..NodeReport::default() });
+            text(&[MemberRow { host: "n1".into(), port: 1, report, ..MemberRow::default() }])
+        };
+        assert!(line(false).contains("NO LEADER without n3:8101"));
+        assert!(line(true).contains("Log\nn1:1  the cluster refuses this node\n"), "{}", line(true));
+    }
 
     #[test]
     fn a_table_shows_every_member() {
