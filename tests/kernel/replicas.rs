@@ -25,7 +25,17 @@ fn check(shape: Shape, write: [&str; 2], read: [&str; 2]) {
     cluster.datastores().iter_mut().for_each(|datastore| ask(datastore, write));
     let Member { node, datastore, .. } = &mut cluster.members[0];
     let (node, datastore) = (&*node, datastore.as_mut().expect("its own"));
-    let mut readers: Vec<Client> = (0..3).map(|_| adopted_by(node, read[0], read[1])).collect();
+    // One late reply on a busy machine makes the node take all of its clients back from the kernel for a while.
+    let served_by_kernel = |count: u64| {
+        let mut readers: Vec<Client> = (0..count).map(|_| adopted_by(node, read[0], read[1])).collect();
+        until("the kernel serves all readers", || {
+            let replied = verdicts(node, "replied");
+            readers.iter_mut().for_each(|reader| ask(reader, read));
+            verdicts(node, "replied") >= replied + count
+        });
+        readers
+    };
+    let mut readers = served_by_kernel(3);
     let prompt = |readers: &mut [Client], what: &str| {
         let start = Instant::now();
         for reader in readers.iter_mut() {
@@ -34,8 +44,11 @@ fn check(shape: Shape, write: [&str; 2], read: [&str; 2]) {
         assert!(start.elapsed() < PROMPT, "{what}: {:?}", start.elapsed());
     };
     let routed = verdicts(node, "routed");
+    // The daemon must not see the first read hang before the last one is sent.
+    node.process().pause();
     datastore.pause();
     readers.iter_mut().for_each(|reader| reader.send(read[0].as_bytes()));
+    node.process().resume();
     prompt(&mut readers, "the datastore hangs");
     assert!(verdicts(node, "routed") >= routed + 3, "the kernel had none of them");
     // From now on others are asked at once, until it answers again.
@@ -44,13 +57,13 @@ fn check(shape: Shape, write: [&str; 2], read: [&str; 2]) {
     datastore.resume();
     drop(readers);
 
-    let mut reader = adopted_by(node, read[0], read[1]);
+    let mut readers = served_by_kernel(1);
     let routed = verdicts(node, "routed");
     datastore.pause();
-    reader.send(read[0].as_bytes());
+    readers[0].send(read[0].as_bytes());
     until("it is with the datastore", || verdicts(node, "routed") > routed);
     datastore.kill();
-    prompt(&mut [reader], "the datastore dies");
+    prompt(&mut readers, "the datastore dies");
     assert_eq!((count(node, "flows_spoiled"), count(node, "watchdog_trips")), (0, 0), "{}", node.log());
 }
 
