@@ -18,6 +18,17 @@ fn monitoring(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../conf/monitoring").join(name)
 }
 
+/// Starts a single node whose certificate for clients is valid for nine days.
+pub fn node_with_expiring_certificate(directory: &Path) -> Option<Node> {
+    let words = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 9 -subj /CN=a -keyout key -out crt";
+    let issued = Command::new(need("openssl")?).args(words.split(' ')).current_dir(directory).output().unwrap();
+    assert!(issued.status.success(), "{issued:?}");
+    let (options, path) = (NodeOptions::embedded(Kind::Redis), directory.display());
+    let listen = format!("tls_listen: {}", options.host.port(8104));
+    let tls = format!("client_tls: {{certificate: {path}/crt, key: {path}/key}}");
+    Some(Node::start(options.line(&listen).line(&tls).line("legacy_metrics: false")))
+}
+
 /// Runs promtool, which must succeed, and returns what it says.
 #[track_caller]
 fn promtool(program: &Path, words: &[&str], input: &str) -> String {

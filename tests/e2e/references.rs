@@ -12,6 +12,7 @@ use dynomite_tests::node::dynomite;
 use dynomite_tests::{Client, Cluster, Datastore, Kind, Lan, Node, NodeOptions, Shape, until};
 
 use crate::manual::file;
+use crate::monitoring::node_with_expiring_certificate;
 
 /// Compares a generated page with the file, after writing it if `cargo xtask docs` asks for that.
 #[track_caller]
@@ -102,9 +103,17 @@ fn the_metrics_reference_is_fresh() {
     for prefix in ["dynomite_hints_", "dynomite_client_commands_", "dynomite_peers_missed_writes_by_"] {
         rows.extend(describe(&scrape, prefix));
     }
-    let Some(cluster) = Cluster::start(Shape::log(1, 2, 1).line(CURRENT_NAMES)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::log(1, 2, 1).line(CURRENT_NAMES)) else { return };
     cluster.until_led();
     rows.extend(describe(&cluster.members[0].node.get("/metrics"), "dynomite_log_"));
+    cluster.members[1].node.kill();
+    let scrape = scrape_with(&cluster.members[0].node, "PING", &["check_findings", "datastore_memory_bytes"]);
+    for prefix in ["dynomite_check_", "dynomite_datastore_memory_", "dynomite_datastore_evicts"] {
+        rows.extend(describe(&scrape, prefix));
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let Some(node) = node_with_expiring_certificate(directory.path()) else { return };
+    rows.extend(describe(&node.get("/metrics"), "dynomite_certificates_"));
     let Some(scrape) = scrape_with_kernel() else { return };
     rows.extend(describe(&scrape, "dynomite_kernel_"));
     let page = format!(

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -10,9 +9,9 @@ use dynomite_tests::address::Host;
 use dynomite_tests::cluster::Member;
 use dynomite_tests::site::{command, run};
 use dynomite_tests::until::holds_within;
-use dynomite_tests::{Cluster, Datastore, Kind, Node, NodeOptions, SetOnDrop, Shape, Value, need, until};
+use dynomite_tests::{Cluster, Datastore, SetOnDrop, Shape, Value, need, until};
 
-use super::{Prometheus, monitoring, queries};
+use super::{Prometheus, monitoring, node_with_expiring_certificate, queries};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -103,14 +102,9 @@ fn a_datastore_that_stalls_is_named_by_the_dashboard_an_alert_the_check_and_the_
 
 #[test]
 fn a_full_datastore_and_a_certificate_that_expires_raise_their_alerts() {
-    let (Some(cluster), Some(openssl)) = (Cluster::start(quorum()), need("openssl")) else { return };
     let directory = tempfile::tempdir().unwrap();
-    let words = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 9 -subj /CN=a -keyout key -out crt";
-    assert!(Command::new(openssl).args(words.split(' ')).current_dir(&directory).output().unwrap().status.success());
-    let (options, path) = (NodeOptions::embedded(Kind::Redis), directory.path().display());
-    let listen = format!("tls_listen: {}", options.host.port(8104));
-    let lone =
-        Node::start(options.line(&listen).line(&format!("client_tls: {{certificate: {path}/crt, key: {path}/key}}")));
+    let Some(cluster) = Cluster::start(quorum()) else { return };
+    let Some(lone) = node_with_expiring_certificate(directory.path()) else { return };
     let Some(prometheus) = watch(cluster.members.iter().map(|member| member.place.host).chain([lone.settings.host]))
     else {
         return;
