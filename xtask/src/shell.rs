@@ -19,6 +19,14 @@ pub fn target() -> PathBuf {
     given.unwrap_or_else(|| root().join("target"))
 }
 
+/// Returns the directory for files that outlive a checkout. A user without a home has them in the target directory.
+pub fn cache() -> PathBuf {
+    let absolute = |name: &str| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let of_user =
+        absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME").filter(|home| home.is_dir())?.join(".cache")));
+    of_user.map_or_else(target, |directory| directory.join("dynomite"))
+}
+
 /// Returns the cargo that runs this program, with the repository as working directory.
 pub fn cargo() -> Command {
     let mut command = program(env::var("CARGO").as_deref().unwrap_or("cargo"));

@@ -1,8 +1,8 @@
 //! `cargo xtask upgrade`: builds earlier releases from the git history, and upgrades clusters from them node by node
 //! under a checked load. The scenarios and the options are those of `faults`.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{env, fs, io};
 
 use anyhow::{Context, Result};
 
@@ -19,16 +19,24 @@ pub fn run(mut args: faults::Args) -> Result<()> {
     faults::run(args)
 }
 
-/// Returns the daemon of a commit, which is built once and kept below the target directory.
+/// Returns the daemon of a commit. A release never changes and takes minutes to build, so all checkouts of a user share it.
 fn release(commit: &str) -> Result<PathBuf> {
-    let directory = shell::target().join("releases").join(commit);
-    let (daemon, source) = (directory.join("dynomite"), directory.join("source"));
+    let daemon = shell::cache().join("releases").join(format!("{commit}-{}", env::consts::ARCH)).join("dynomite");
     if !daemon.is_file() {
+        let source = shell::target().join("releases").join(commit).join("source");
         export(commit, &source)?;
-        fs::rename(build(&source)?, &daemon)?;
+        keep(&build(&source)?, &daemon).with_context(|| format!("cannot write {}", daemon.display()))?;
         fs::remove_dir_all(source)?;
     }
     Ok(daemon)
+}
+
+/// Copies a program, also to another file system. No other checkout sees a part of it.
+fn keep(built: &Path, kept: &Path) -> io::Result<()> {
+    let partial = kept.with_extension(std::process::id().to_string());
+    fs::create_dir_all(kept.with_file_name(""))?;
+    fs::copy(built, &partial)?;
+    fs::rename(partial, kept)
 }
 
 fn export(commit: &str, source: &Path) -> Result<()> {
@@ -54,4 +62,19 @@ fn build(source: &Path) -> Result<PathBuf> {
     command.env_remove(crate::ebpf::OTHER_OBJECT);
     shell::run(&mut command)?;
     Ok(source.join("target/debug/dynomite"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kept_program_runs_and_leaves_no_other_file() {
+        let directory = env::temp_dir().join(format!("dynomite-kept-{}", std::process::id()));
+        let kept = directory.join("new/true");
+        keep(&shell::find("true").unwrap(), &kept).unwrap();
+        assert!(std::process::Command::new(&kept).status().unwrap().success());
+        assert_eq!(shell::entries(&directory.join("new")).unwrap(), [kept]);
+        fs::remove_dir_all(directory).unwrap();
+    }
 }
