@@ -55,7 +55,8 @@ fn follow(preparation: &str, pages: &[&str]) {
     shell.args(["--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc", "bash", "-exc"]);
     shell.arg(format!("cd \"$0\"\n{terminal}\n{preparation}\n{steps}")).arg(directory.path());
     let mut shell = Process::start(&shell, &directory.path().join("log")).expect("unshare starts");
-    let status = shell.wait(Duration::from_secs(120));
+    // The longest page takes 100 s on two busy cores.
+    let status = shell.wait(Duration::from_secs(180));
     assert!(status.is_some_and(|status| status.success()), "{status:?}\n{}", shell.log());
 }
 
