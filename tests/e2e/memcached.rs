@@ -16,6 +16,14 @@ fn node_before(datastore: &Strict) -> Node {
     Node::start(settings.line("server_retry_timeout: 100").line("auto_eject_hosts: false"))
 }
 
+/// Checks an item that was just written with this time to live. memcached shows the whole time until its clock ticks.
+#[track_caller]
+pub fn check_time_to_live(datastore: &mut Client, key: &str, given: u64) {
+    let reply = datastore.memcache(&format!("mg {key} t"));
+    let left = reply.trim_end().strip_prefix("HD t").and_then(|seconds| seconds.parse().ok());
+    assert!(left.is_some_and(|left| (given - 100..=given).contains(&left)), "{reply}");
+}
+
 /// Sends `first` and 20 reads in one piece. Returns the reply to `first`, and how many reads got their own value. The
 /// others must have failed.
 #[track_caller]

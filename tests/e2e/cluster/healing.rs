@@ -366,7 +366,7 @@ fn memcached_gets_what_it_has_missed() {
     let keys: Vec<String> = (0..100).map(|number| format!("k{number}")).collect();
     let line = format!("get {}", keys.join(" "));
     until("all have the same", || datastores[2].memcache(&line) == datastores[0].memcache(&line));
-    assert!(datastores[2].memcache("mg k1 t").starts_with("HD t9"));
+    crate::memcached::check_time_to_live(&mut datastores[2], "k1", 1000);
     assert_eq!(datastores[2].memcache("get k2"), "VALUE k2 7 5\r\nolder\r\nEND\r\n");
     cluster.members[2].node.kill();
     assert_eq!(client.memcache("flush_all"), "OK\r\n");

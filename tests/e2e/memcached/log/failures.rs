@@ -29,7 +29,7 @@ fn a_restarted_or_flushed_memcached_gets_its_items_from_another_rack() {
         until_equal(&cluster, KEYS);
         cluster.until_led();
         check(&mut cluster.datastores()[at], "mg YSAKYg== b", "HD Z|");
-        assert!(cluster.datastores()[at].memcache("mg k1 t").starts_with("HD t4"));
+        crate::memcached::check_time_to_live(&mut cluster.datastores()[at], "k1", 5000);
     }
 }
 
