@@ -9,6 +9,7 @@ mod counts;
 mod databases;
 mod datastore_health;
 mod decided;
+mod element_scans;
 mod eviction;
 mod failures;
 mod first_release;

@@ -35,6 +35,8 @@ bitflags::bitflags! {
         const OPTIONS = 1 << 15;
         /// The row is made from the datastore's description.
         const LEARNED = 1 << 16;
+        /// The second argument is a cursor into the elements of the key, which only one replica can continue.
+        const SCANS_ELEMENTS = 1 << 17;
     }
 }
 

@@ -138,7 +138,7 @@ pub(super) const ROWS: &[Command] = &[
     read("hmget", -3, ONE).c(1, ANY),
     write("hmset", -4, ONE).c(1, ANY).fast().with(Flags::SAYS_OK),
     read("hrandfield", -2, ONE).routing(OWN_RACK).shape(Shape::ByOption(ByOption::WithValues)),
-    read("hscan", -3, ONE).routing(OWN_RACK).c(1, ANY),
+    read("hscan", -3, ONE).routing(OWN_RACK).with(Flags::SCANS_ELEMENTS).c(1, ANY),
     write("hset", -4, ONE).c(3, 3).fast().tally(CommandFamily::Hashes),
     write("hsetnx", 4, ONE).c(3, 3).fast().tally(CommandFamily::Hashes).led(Replay::Unconditional("HSET", ZERO)),
     read("hstrlen", 3, ONE).fast(),
@@ -181,7 +181,7 @@ pub(super) const ROWS: &[Command] = &[
     write("spop", -2, ONE).c(1, ANY).shape(Shape::ByOption(ByOption::SetIfCount)).led(Replay::Pop(PopFrom::Set)),
     read("srandmember", -2, ONE).routing(OWN_RACK).c(1, 1),
     write("srem", -3, ONE).c(1, ANY).fast().tally(CommandFamily::Set),
-    read("sscan", -3, ONE).routing(OWN_RACK).c(1, ANY).tally(CommandFamily::Set),
+    read("sscan", -3, ONE).routing(OWN_RACK).with(Flags::SCANS_ELEMENTS).c(1, ANY).tally(CommandFamily::Set),
     read("sunion", -2, ALL).c(1, ANY).shape(Shape::Set).tally(CommandFamily::Sunion),
     write("sunionstore", -3, ALL).c(1, ANY).tally(CommandFamily::Set).with(Flags::READ_FOR_C),
     // Sorted sets
@@ -235,7 +235,7 @@ pub(super) const ROWS: &[Command] = &[
         .shape(Shape::ByOption(ByOption::WithScores))
         .tally(CommandFamily::SortedSets),
     read("zrevrank", -3, ONE).shape(Shape::ByOption(ByOption::WithScore)).c(2, 2),
-    read("zscan", -3, ONE).routing(OWN_RACK).c(1, ANY).tally(CommandFamily::SortedSets),
+    read("zscan", -3, ONE).routing(OWN_RACK).with(Flags::SCANS_ELEMENTS).c(1, ANY).tally(CommandFamily::SortedSets),
     read("zscore", 3, ONE).c(2, 2).fast().shape(Shape::Double),
     read("zunion", -3, Keys::Counted { count: 1 }).shape(Shape::ByOption(ByOption::WithScoresBehindKeys)),
     write("zunionstore", -4, Keys::DestinationCounted { count: 2 })

@@ -97,10 +97,15 @@ impl Cursor {
         let next = Cursor { owner: self.owner + usize::from(inner == 0), inner, ..self };
         let is_end = next.owner >= owners.min(OWNERS_MAX);
         let next = if is_end { 0 } else { seal.map_or(next, |seal| next.sealed(seal)).packed() };
-        encode::array_head(2, out);
-        encode::bulk(next.to_string().as_bytes(), out);
-        out.extend_from_slice(rest);
+        write_cursor(next, rest, out);
     }
+}
+
+/// Appends the reply to a step of a scan.
+pub(super) fn write_cursor(next: u64, elements: &[u8], out: &mut Vec<u8>) {
+    encode::array_head(2, out);
+    encode::bulk(next.to_string().as_bytes(), out);
+    out.extend_from_slice(elements);
 }
 
 /// Returns the cursor and the keys of a datastore's reply to SCAN.
@@ -119,7 +124,7 @@ pub fn retain_keys(reply: &mut Vec<u8>, across: Across, keeps: impl Fn(&[u8]) ->
 }
 
 /// Splits a reply into the datastore's cursor and the rest.
-fn split_cursor(reply: &[u8]) -> Option<(u64, &[u8])> {
+pub(super) fn split_cursor(reply: &[u8]) -> Option<(u64, &[u8])> {
     let ValueHead::Number { value: 2, next } = number(reply, 1) else { return None };
     let cursor = Arguments::of(reply).next().filter(|_| reply.starts_with(b"*"))?;
     let inner: u64 = std::str::from_utf8(cursor).ok()?.parse().ok()?;

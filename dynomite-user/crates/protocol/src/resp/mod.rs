@@ -5,6 +5,7 @@ pub mod commands;
 pub mod cursor;
 pub mod decode;
 pub mod dump;
+pub mod element_cursor;
 pub(crate) mod elements;
 pub mod encode;
 pub mod errors;

@@ -1,5 +1,6 @@
 //! Decides which way an admitted request takes. The decision changes nothing; `Coordinator::on_request` acts on it.
 
+use dynomite_protocol::resp::element_cursor::ElementCursor;
 use dynomite_protocol::resp::replay;
 use dynomite_protocol::{Fault, Keys, Kind, Request, Routing, ScriptUse, split};
 use dynomite_ring::{ConsistencyLevel, HashKind, PeerId, Reach, Token, common_prefix, snitch, together};
@@ -21,6 +22,8 @@ pub(crate) enum Route {
     EveryNode,
     /// A read visits every owner of this rack.
     OwnerScan,
+    /// A step of HSCAN, SSCAN or ZSCAN goes to the replica that its cursor names.
+    ElementScan(ElementCursor),
     /// A write goes to every owner of every rack.
     Flush,
     /// A client of Redis Cluster gets this error, which names the owner.
@@ -106,6 +109,8 @@ impl Coordinator {
             }
         } else if request.key.is_none() && replay::is_script(request) && !self.topology.has_single_node_racks() {
             Route::KeylessScript
+        } else if let Some(cursor) = ElementCursor::read(request) {
+            Route::ElementScan(cursor)
         } else {
             Route::Replicas
         }

@@ -264,6 +264,7 @@ impl Coordinator {
             Route::Datastore => self.ask_datastore(client, request, now, effects),
             Route::EveryNode => self.ask_every_node(client, request, now, effects),
             Route::OwnerScan => self.on_owner_scan(client, request, now, effects),
+            Route::ElementScan(cursor) => self.on_element_scan(client, request, cursor, now, effects),
             Route::Flush => self.on_flush(client, request, now, effects),
             Route::OnlyReplica(token, owner) => self.ask_only_replica(client, request, (token, owner), now, effects),
             Route::Split(groups) => self.on_split(client, request, groups, now, effects),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_protocol::resp::arguments::Arguments;
+use dynomite_protocol::resp::element_cursor::{ElementCursor, WANDERING};
 use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::resp::{encode, transaction, trimming};
 use dynomite_protocol::{Command, Database, Flags, Kind as Access, Protocol, Request, Routing, Stateful};
@@ -39,6 +40,8 @@ pub(in crate::replica) enum Planned {
     },
     /// The reply of one command is passed on.
     Passed,
+    /// A step of HSCAN, SSCAN or ZSCAN.
+    Scan(ElementCursor),
     /// SCRIPT LOAD of the script with this digest.
     Load(Sha),
     Script {
@@ -155,6 +158,13 @@ impl Replica {
                 flight.batch.push(request.frame);
                 return Planned::Libraries;
             }
+            if let Some(cursor) = ElementCursor::read(request) {
+                let Some(cursor) = cursor.at(cx.ring.tag) else { return Planned::Known(WANDERING) };
+                let mut step = Vec::new();
+                cursor.write_request(request, &mut step);
+                flight.batch.push(&step);
+                return Planned::Scan(cursor);
+            }
         }
         let mut rewritten = Vec::new();
         match form {
@@ -222,6 +232,7 @@ impl Replica {
                         unchanged.extend(is_unchanged.then_some(start..effects.len()));
                     }
                     Planned::Passed => out.extend_from_slice(replies.take_one()),
+                    Planned::Scan(cursor) => cursor.write_reply(replies.take_one(), &mut out),
                     Planned::Load(digest) => {
                         if let error @ [b'-', ..] = replies.take_one() {
                             cx.recorder.loaded.remove(digest);

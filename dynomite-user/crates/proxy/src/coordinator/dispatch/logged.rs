@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use dynomite_base::{Moment, Stat};
 use dynomite_log::call::{Call, Guard, LastWrite, Level, Submission};
+use dynomite_protocol::resp::element_cursor::ElementCursor;
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::state::Transaction;
 use dynomite_protocol::resp::transaction;
@@ -104,6 +105,13 @@ fn shows_polls(request: &Request<'_>) -> bool {
         && (request.command.name == "xinfo consumers" || request.command.name == "xinfo stream" && request.args > 3)
 }
 
+/// Returns true for a later step of HSCAN, SSCAN or ZSCAN that needs no leader.
+fn continues_scan_at_one_replica(state: &ClientState, request: &Request<'_>) -> bool {
+    ElementCursor::read(request).and_then(ElementCursor::replica).is_some()
+        && state.levels.of(request) == ConsistencyLevel::DcOne
+        && state.watched_token().is_none()
+}
+
 /// Returns true if EXEC must wait for requests that have gone straight to a datastore, or into other lanes.
 pub(crate) fn exec_waits(state: &ClientState, request: &Request<'_>, epoch: u64) -> bool {
     request.command.routing == Routing::Stateful(Stateful::Exec)
@@ -150,6 +158,8 @@ impl Coordinator {
         let command = request.command;
         let is_logged = match command.routing {
             Routing::Node | Routing::Operator | Routing::Refused(_) => return None,
+            // The writer would execute the step at this node's replica, whichever one the cursor names.
+            Routing::OwnRack if continues_scan_at_one_replica(state, request) => false,
             Routing::Normal | Routing::OwnRack => {
                 command.kind == Kind::Write
                     || state.logged.outstanding > 0

@@ -111,6 +111,7 @@ impl Coordinator {
                 | Join::Parts(_)
                 | Join::Guarded(_)
                 | Join::OwnerScan(_)
+                | Join::ElementScan(_)
                 | Join::Slot(_) => false,
                 Join::Flush(_) => true,
             },

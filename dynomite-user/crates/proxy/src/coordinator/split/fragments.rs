@@ -17,6 +17,7 @@ use crate::coordinator::plain::leader::LeaderRequest;
 use crate::coordinator::plan::route::{self, Origin, Plan};
 use crate::coordinator::run::in_flight::{InFlight, NO_DEADLINE, Ticket};
 use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work};
+use crate::coordinator::split::element_scan::ElementScan;
 use crate::coordinator::split::flush::Flush;
 use crate::coordinator::split::owner_scan::OwnerScan;
 use crate::coordinator::split::slot_scan::SlotScan;
@@ -38,6 +39,7 @@ pub(crate) enum Join {
     /// The same after WATCH.
     Guarded(Box<Guarded>),
     OwnerScan(Box<OwnerScan>),
+    ElementScan(Box<ElementScan>),
     Flush(Box<Flush>),
     /// Executed by one replica first, then by the others.
     Led(Box<LeaderRequest>),
@@ -172,6 +174,7 @@ impl Coordinator {
             Join::Guarded(_) => return self.on_guarded_step(parent, reply, now, effects),
             Join::Slot(_) => return self.on_slot_part(parent, reply, now, effects),
             Join::OwnerScan(_) => return self.on_share_reply(parent, number, reply, now, effects),
+            Join::ElementScan(_) => return self.on_elements(parent, reply, now, effects),
             Join::Merge(_) | Join::Nodes(_) | Join::Parts(_) => {}
         }
         let Some(slot) = fragments.replies.get_mut(number as usize) else { return };
@@ -200,7 +203,7 @@ impl Coordinator {
             }
             Join::Parts(places) => places.join(&replies, &mut whole),
             Join::OwnerScan(scan) => scan.join(&replies, &mut whole),
-            Join::Flush(_) | Join::Led(_) | Join::Slot(_) | Join::Guarded(_) => return,
+            Join::Flush(_) | Join::Led(_) | Join::Slot(_) | Join::Guarded(_) | Join::ElementScan(_) => return,
         }
         let is_error = whole.starts_with(b"-");
         self.deliver(entry.reply_to, entry.transform, entry.started, Reply { frame: &whole, is_error }, now, effects);

@@ -1,5 +1,6 @@
 //! Requests whose keys have several owners: split into fragments, their replies merged.
 
+mod element_scan;
 pub(crate) mod flush;
 pub(crate) mod fragments;
 pub(crate) mod owner_scan;
