@@ -74,6 +74,39 @@ fn strict_script_keys_refuses_exactly_the_keys_of_other_owners() {
 }
 
 #[test]
+fn a_listing_in_a_script_is_refused_unless_its_pattern_has_one_owner() {
+    let options = ["hash_tag: '{}'", "hash_prefixes: ['rq:']", "strict_script_keys: true"];
+    let Some(cluster) = Cluster::start(options.into_iter().fold(at_quorum(Shape::log(1, 2, 2)), Shape::line)) else {
+        return;
+    };
+    cluster.until_led();
+    let mut client = cluster.client(0);
+    assert_eq!(client.ask("MSET {a}1 v x{a}2 v rq:1 v rq:2 v"), Value::ok());
+    let mut run = |keys: &str, line: &str| {
+        client
+            .call(["EVAL", "return redis.call(unpack(ARGV))"].into_iter().chain(keys.split(' ')).chain(line.split(' ')))
+    };
+    for line in ["KEYS *", "keys r*", "KEYS *{a}", "KEYS {a*", "SCAN 0", "SCAN 0 COUNT 9 match a?", "DBSIZE", "FLUSHDB"]
+    {
+        for keys in ["1 a", "1 *", "0"] {
+            assert!(run(keys, line).text().starts_with(NOT_LOCAL), "{keys} {line}");
+        }
+    }
+    assert_eq!(run("1 a", "KEYS x{a}*").elements(), [Value::bulk("x{a}2")]);
+    assert_eq!(run("1 rq:1", "SCAN 0 MATCH rq:* COUNT 100").elements()[1].elements().len(), 2);
+    assert_eq!(client.ask("DBSIZE"), Value::Integer(4));
+}
+
+#[test]
+fn a_listing_in_a_script_is_counted() {
+    let Some(cluster) = Cluster::start(at_quorum(Shape::log(1, 2, 2))) else { return };
+    cluster.until_led();
+    let script = "return #redis.call('KEYS', 'app:*')";
+    assert_eq!(cluster.client(0).call(["EVAL", script, "1", "app:lock"]), Value::Integer(0));
+    until("check warns", || admin(cluster.members[0].place.host, "check").1.contains("hash_prefixes: ['app:']"));
+}
+
+#[test]
 fn cleanup_deletes_only_what_the_owner_has() {
     let (other_value, other_deadline) = (&["of the owner"][..], &["of the script", "EX", "900"][..]);
     for (has_log, of_owner) in [(true, other_value), (true, other_deadline), (false, other_value)] {

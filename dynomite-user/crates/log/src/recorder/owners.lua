@@ -45,40 +45,58 @@ local function dyno_owners(rule, declared)
     end
     return false
   end
+  local function read_rule()
+    groups, texts = {}, {}
+    local at = string.find(rule, ';', 1, true) + 1
+    while at <= #rule do
+      local length, start = string.match(rule, '^(%d+):()', at)
+      texts[#texts + 1], at = string.sub(rule, start, start + length - 1), start + length
+    end
+    for known in pairs(own) do groups[group_of(known)] = true end
+  end
+  local function suspect(key)
+    if #suspects > @SUSPECTS_MAX@ then return end
+    local first = tostring(declared[1] or '')
+    suspects[1] = #first .. ':' .. first
+    suspects[#suspects + 1] = #key .. ':' .. key
+  end
   local function is_allowed(key)
     if own[key] == nil then
-      if not groups then
-        groups, texts = {}, {}
-        local at = string.find(rule, ';', 1, true) + 1
-        while at <= #rule do
-          local length, start = string.match(rule, '^(%d+):()', at)
-          texts[#texts + 1], at = string.sub(rule, start, start + length - 1), start + length
-        end
-        for known in pairs(own) do groups[group_of(known)] = true end
-      end
+      if not groups then read_rule() end
       local group = group_of(key)
       own[key] = groups[group] or is_in_shard(group)
-      if not own[key] and #suspects <= @SUSPECTS_MAX@ then
-        local first = tostring(declared[1] or '')
-        suspects[1] = #first .. ':' .. first
-        suspects[#suspects + 1] = #key .. ':' .. key
-      end
+      if not own[key] then suspect(key) end
     end
     return own[key] or string.sub(rule, 1, 1) == 'c'
   end
+  -- A listing is complete only if the start of its pattern decides the owner of all keys that match.
+  local function may_list(name, ...)
+    local words, pattern = {...}, string.lower(name) == 'keys' and ... or '*'
+    for at = 2, #words - 1, 2 do
+      if string.lower(tostring(words[at])) == 'match' then pattern = words[at + 1] end
+    end
+    if not groups then read_rule() end
+    local start = string.match(tostring(pattern), '^[^*?[\\]*')
+    if start == pattern or group_of(start .. '*') == group_of(start) then return is_allowed(start) end
+    suspect('@LISTING@' .. start)
+    return string.sub(rule, 1, 1) == 'c'
+  end
   local function check(name, key, ...)
-    if type(name) ~= 'string' or key == nil or own[key] and select('#', ...) == 0 then return end
+    if type(name) ~= 'string' then return end
     if not kinds[name] then
       local word = ' ' .. string.lower(name) .. ' '
-      kinds[name] = string.find('@KEYLESS@', word, 1, true) and 0 or string.find('@SEVERAL_KEYS@', word, 1, true) and 2 or 1
+      kinds[name] = string.find(' keys scan dbsize flushdb ', word, 1, true) and 3
+        or string.find('@KEYLESS@', word, 1, true) and 0 or string.find('@SEVERAL_KEYS@', word, 1, true) and 2 or 1
     end
+    if kinds[name] == 3 then return not may_list(name, key, ...) and {err = 'ERR @NOT_LOCAL@ @ALL_KEYS@'} end
+    if key == nil or own[key] and select('#', ...) == 0 then return end
     if kinds[name] == 0 or kinds[name] == 1 and own[key] then return end
     -- An unknown command may begin with another word than a key.
     local is_refused = false
     for _, word in ipairs(kinds[name] == 1 and dyno_forms[name] and {tostring(key)} or redis.pcall('COMMAND', 'GETKEYS', name, key, ...)) do
       is_refused = not is_allowed(word) or is_refused
     end
-    return is_refused and {err = 'ERR @NOT_LOCAL@'}
+    return is_refused and {err = 'ERR @NOT_LOCAL@ @SOME_KEYS@'}
   end
   return check, suspects
 end

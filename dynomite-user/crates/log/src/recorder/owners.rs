@@ -1,4 +1,5 @@
 //! The keys of other shards that scripts use without declaring them. Such a key is read and written at the wrong datastore.
+//! KEYS, SCAN, DBSIZE and FLUSHDB count as uses of such keys, because they cover only one datastore.
 //! Owns: the rule for `owners.lua`, and the count of what that has found.
 //!
 //! The rule is a letter, the shard's ranges, a semicolon, and then the hash tag and the prefixes, each behind its length and a
@@ -19,8 +20,12 @@ use crate::view::View;
 /// A last argument of a script, which follows the rule. It precedes `DATACENTER`.
 pub const OWNERS: &str = "dyn_o_mite:owners";
 /// It begins with the error of Redis Cluster.
-const NOT_LOCAL: &str = "Script attempted to access a non local key in a cluster node. Dynomite: The keys of a script \
-                         need a common hash_tag or one of hash_prefixes";
+const NOT_LOCAL: &str = "Script attempted to access a non local key in a cluster node. Dynomite:";
+const SOME_KEYS: &str = "The keys of a script need a common hash_tag or one of hash_prefixes";
+const ALL_KEYS: &str = "A script sees the keys of only one node. Send KEYS, SCAN, DBSIZE or FLUSHDB from the client, or \
+                        begin the pattern with a hash_tag or one of hash_prefixes";
+/// A suspect with this prefix stands for all keys that begin with its rest.
+const LISTING: &str = "dyn_o_mite:listing:";
 /// So many keys of one run of a script are reported.
 const SUSPECTS_MAX: usize = 256;
 /// The first byte of a script's last element in the list of records, if that has such keys. MessagePack never uses it.
@@ -53,6 +58,9 @@ pub(super) fn function() -> String {
         .replace("@SEVERAL_KEYS@", &list((true, true)))
         .replace("@SUSPECTS_MAX@", &SUSPECTS_MAX.to_string())
         .replace("@NOT_LOCAL@", NOT_LOCAL)
+        .replace("@SOME_KEYS@", SOME_KEYS)
+        .replace("@ALL_KEYS@", ALL_KEYS)
+        .replace("@LISTING@", LISTING)
 }
 
 /// `None`: the shard has every key.
@@ -90,9 +98,12 @@ impl ForeignKeys {
             Some(key)
         });
         let declared = keys.next().unwrap_or_default();
-        for key in keys.filter(|key| !view.tokens.contains(view.settings.token(key))) {
-            self.count += 1;
-            self.add_prefix(common_prefix(declared, key));
+        for key in keys {
+            let listed = key.strip_prefix(LISTING.as_bytes());
+            if listed.is_some() || !view.tokens.contains(view.settings.token(key)) {
+                self.count += 1;
+                self.add_prefix(common_prefix(declared, listed.unwrap_or(key)));
+            }
         }
     }
 
