@@ -25,6 +25,7 @@ mod log_choice;
 mod log_clients;
 mod log_convergence;
 mod log_digits;
+mod log_flushes;
 mod log_histories;
 mod log_info;
 mod log_large_keys;

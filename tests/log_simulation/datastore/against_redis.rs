@@ -75,7 +75,8 @@ fn streams_are_those_of_redis() {
         EVAL `return redis.call('RESTORE', 'r', 0, redis.call('DUMP', 't'))` 0 ; XINFO STREAM r ; XRANGE r - + ; PTTL r
         EVAL `return redis.call('RESTORE', 'r', 0, redis.call('DUMP', 's'))` 0 ; RESTORE x 0 nonsense ; DUMP x
         EVAL `return redis.call('RESTORE', 'r', '99999999999999', redis.call('DUMP', 's'), 'REPLACE', 'ABSTTL')` 0
-        HGETALL r ; PEXPIRETIME r ; PEXPIREAT t 1 ; XLEN t ; XADD t 1 a b ; XINFO STREAM t ; DEL t ; XLEN t ; FLUSHALL ; DBSIZE
+        HGETALL r ; PEXPIRETIME r ; PEXPIREAT t 1 ; XLEN t ; XADD t 1 a b ; XINFO STREAM t ; DEL t ; XLEN t
+        FLUSHALL soon ; FLUSHDB soon ; DBSIZE ; FLUSHALL ; DBSIZE
         EVAL `for at = 1, 250 do redis.call('XADD', 's', at, 'a', at) end` 0 ; XTRIM s MAXLEN ~ 10 ; XRANGE s - + COUNT 1",
     );
 }

@@ -262,6 +262,9 @@ impl Datastore {
                 *selected = database.ok_or("ERR DB index is out of range")?;
                 out.extend_from_slice(OK);
             }
+            (b"FLUSHALL" | b"FLUSHDB", [mode]) if !is(mode, "sync") && !is(mode, "async") => {
+                return Err("ERR syntax error".into());
+            }
             (b"FLUSHALL", _) => {
                 self.flush(None);
                 out.extend_from_slice(OK);

@@ -15,7 +15,7 @@ use dynomite_protocol::resp::repair::Sha;
 
 use crate::effect::{Value, removals};
 use crate::settings::Settings;
-pub use records::write_effects;
+pub use records::{count_flushes, write_effects};
 use texts::Texts;
 pub use texts::{Target, is_missing};
 

@@ -130,6 +130,7 @@ pub struct Replica {
     pace: pace::Pace,
     libraries: redis::libraries::Libraries,
     limits: redis::limits::SizeLimits,
+    flush_rights: redis::flush_rights::FlushRights,
     listing: Option<flush::Listing>,
     copying: copying::Copying,
     overtaken: redis::derived::Overtaken,

@@ -24,7 +24,7 @@ use rmpv::decode::read_value_ref;
 use crate::batch::each_request;
 use crate::effect::forms::{Execution, Form};
 use crate::effect::misses::Evicting;
-use crate::effect::{Value, is_rounded, move_into, unchanged};
+use crate::effect::{Effects, Kind, Value, is_rounded, move_into, unchanged};
 
 /// The recorded writes whose effects do not say everything.
 #[derive(Default)]
@@ -85,6 +85,18 @@ pub fn write_effects(records: &[Value<'_>], first: Database, evicting: Option<Ev
         }
     }
     written
+}
+
+/// Returns how many of the recorded writes are FLUSHDB.
+pub fn count_flushes(records: &[Value<'_>]) -> u64 {
+    // Decoding costs much more than a search for the name, which MessagePack puts behind its length.
+    let is_name = |bytes: &[u8]| bytes[0] == 0xa7 && bytes[1..].eq_ignore_ascii_case(b"flushdb");
+    if !records.iter().filter_map(Value::text).any(|element| element.windows(8).any(is_name)) {
+        return 0;
+    }
+    let mut effects = Vec::new();
+    write_effects(records, Database::FIRST, None, &mut effects);
+    Effects::of(&effects.into()).filter(|effect| effect.head.kind == Kind::Flush).count() as u64
 }
 
 /// Appends a reply in RESP2. The map of a script that uses RESP3 becomes a list of pairs.

@@ -106,6 +106,7 @@ impl Replica {
         self.plan_readings(flight, cx);
         self.plan_search(flight, jobs, cx);
         self.limits.plan(flight, jobs, cx);
+        self.flush_rights.plan(flight, jobs, cx);
         if is_read_only {
             return self.plan_jobs(flight, jobs, cx);
         }
@@ -260,6 +261,10 @@ impl Replica {
         if is_evicted {
             self.on_marker_evicted(&flight, cx);
         }
+        // The records of scripts stand behind the marker, and are needed before it.
+        let records = flight.scripts.and_then(|_| Frames(all).nth(flight.batch.marker() + 2)).map(Value::of);
+        let records = records.as_ref().map_or(&[][..], Value::list);
+        flight.flush_check.on_records(records);
         let mut replies = Frames(all);
         self.complete_steps(&flight, &mut replies, cx);
         self.applied.join(&flight.applied);
@@ -279,7 +284,7 @@ impl Replica {
         self.complete_images(&flight, &mut replies, &mut effects, cx);
         let answers = match cx.settings.has_memcached() {
             true => cache::complete_calls(&flight, &mut replies, &mut effects),
-            false => self.complete_calls(&mut flight, &mut replies, &mut effects, cx),
+            false => self.complete_calls(&mut flight, &mut replies, records, &mut effects, cx),
         };
 
         if let Some((marker, bytes)) = flight.marker.take() {

@@ -47,7 +47,9 @@ impl Replica {
                 cx.events.push(Event::Done(job.task, Err(failure), Vector::default()));
                 continue;
             }
-            let flushed = logged_first(&job.call, cx).filter(|_| flight.write_error.is_none());
+            let may_flush = flight.write_error.is_none()
+                && (cx.settings.has_memcached() || self.flush_rights.permits_any(job.task));
+            let flushed = if may_flush { logged_first(&job.call, cx) } else { None };
             let has_room = !is_full && !is_congested && (job.term.is_none() || flight.batch.bytes() < decides_until);
             let awaits_entries = watching::awaits_entries(flight, &job.call);
             self.holds_entries |= awaits_entries;
@@ -56,6 +58,7 @@ impl Replica {
                 && (flight.batch.bytes() < BYTES_MAX || flight.jobs.is_empty())
                 && (!self.libraries.is_unchecked() || flight.write_error.is_some())
                 && job.search == Search::Done
+                && !self.flush_rights.is_awaited(&job, flight, cx)
                 && self.limits.admits(&job, flight, cx.now)
                 && (has_room || !job.call.has_writes)
                 && (flight.applied.includes(&job.after) || !Rule::After.holds())
@@ -67,9 +70,8 @@ impl Replica {
                     Some(_) => flight.jobs.is_empty(),
                     // Any other flush is one that memcached delays or refuses.
                     None if cx.settings.has_memcached() => flight.requests.iter().sum::<u32>() < COMMANDS_MAX as u32,
-                    None => {
-                        !job.call.has_flush || cx.is_alone || flight.write_error.is_some() || self.knows_keys(flight)
-                    }
+                    None if !job.call.has_flush || cx.is_alone || flight.write_error.is_some() => true,
+                    None => !self.flush_rights.permits_any(job.task) || self.knows_keys(flight),
                 };
             if !is_ready {
                 let waits_for_links = !has_room && job.call.has_writes && (may_decide || job.term.is_none());

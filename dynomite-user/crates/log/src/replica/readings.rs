@@ -7,6 +7,7 @@ use dynomite_base::Moment;
 
 use super::Replica;
 use super::flight::Flight;
+use super::redis::flush_rights::Attempt;
 use super::redis::observe::push_dump;
 use crate::batch::{Batch, Frames};
 use crate::context::Context;
@@ -49,6 +50,7 @@ pub enum Reading {
     Touched(BTreeSet<Bytes>),
     Policy,
     Libraries,
+    FlushRight(Attempt),
     Limits { tasks: Vec<u64>, lengths: BTreeSet<usize> },
     Ignored,
 }
@@ -179,6 +181,7 @@ impl Replica {
             Reading::Touched(keys) => self.on_touched(keys, replies, cx),
             Reading::Policy => self.eviction.read_policy(replies.take_one(), &mut cx.view),
             Reading::Libraries => self.libraries.on_list(replies.take_one(), &cx.recorder),
+            Reading::FlushRight(attempt) => self.flush_rights.on_reply(attempt, replies),
             Reading::Limits { tasks, lengths } => self.limits.on_reading(tasks, &lengths, replies),
             Reading::Ignored => _ = replies.next(),
         }

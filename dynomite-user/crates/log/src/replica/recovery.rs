@@ -96,6 +96,7 @@ impl Replica {
             pace: Default::default(),
             libraries: Default::default(),
             limits: Default::default(),
+            flush_rights: Default::default(),
             listing: Default::default(),
             copying: Default::default(),
             overtaken: Default::default(),

@@ -8,6 +8,7 @@
 //! | `derived` | the effects that compute a key from other keys, such as RENAME |
 //! | `elements` | logs and applies images of single elements |
 //! | `limits` | finds out which sizes the datastore takes |
+//! | `flush_rights` | finds out whether the datastore permits a client's flush |
 //! | `audit`, `samples`, `outside_flushes` | notices a datastore that has kept its marker and lost most of its keys |
 //! | `late_deletions` | judges the deletions that a node has served before it met its cluster |
 
@@ -15,6 +16,7 @@ pub mod audit;
 pub mod calls;
 pub mod derived;
 pub mod elements;
+pub mod flush_rights;
 pub mod insertions;
 pub mod late_deletions;
 pub mod libraries;

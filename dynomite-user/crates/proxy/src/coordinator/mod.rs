@@ -23,7 +23,7 @@ use std::time::Duration;
 use dynomite_base::{Histogram, Moment, Stat, Stats};
 use dynomite_protocol::Databases;
 use dynomite_protocol::resp::repair::Sha;
-use dynomite_protocol::{Fault, Kind, Protocol, Reply, Request};
+use dynomite_protocol::{Fault, Flags, Kind, Protocol, Reply, Request};
 use dynomite_ring::{Partitioner, PeerId, ReadLevels, Shards, Token, Topology};
 use dynomite_state::{Control, HotCache, PauseScope};
 
@@ -194,6 +194,9 @@ impl Coordinator {
         let admission = self.take_request(client, request, now, effects);
         if self.control.clients.has_monitors() && admission != Admission::RetryLater {
             self.show_to_monitors(client, request, effects);
+        }
+        if request.command.has(Flags::WRITES_ALL_KEYS) && admission != Admission::RetryLater {
+            self.report_flush(client, request, effects);
         }
         admission
     }

@@ -98,6 +98,7 @@ impl Replica {
             if call.has_scripts { Scripts::plan(&call, &mut requests, flight, cx) } else { Scripts::default() };
         let (mut first, mut transaction, mut has_write) = (flight.batch.count(), None, false);
         let (mut bytes, mut written) = (flight.batch.bytes(), flight.written.len());
+        let mut denial = None;
         transaction::each_or_name(&call.frames, |request| {
             // A datastore with MISCONF also refuses the PING of a barrier.
             has_write |= request.is_ok_and(|one| one.command.kind == Access::Write || one.command.name == "ping");
@@ -125,7 +126,15 @@ impl Replica {
                     Planned::Passed
                 }
                 Ok((request, _)) if request.command.has(Flags::WRITES_ALL_KEYS) => {
-                    plan_flush(request, call.database(), flight, cx)
+                    match self.flush_rights.refusal(job.task, request) {
+                        // The command only holds the place of the error, which also aborts a transaction.
+                        Some(error) => {
+                            denial = Some(error);
+                            flight.batch.push_words(&[b"PING"]);
+                            Planned::Passed
+                        }
+                        None => plan_flush(request, call.database(), flight, cx),
+                    }
                 }
                 Ok((request, _)) if request.command.runs_script() => {
                     self.plan_script(request, (&call, &scripts), flight, cx)
@@ -137,6 +146,8 @@ impl Replica {
                 flight.batch.end_request(first);
                 if let (Some(error), true) = (&flight.write_error, std::mem::take(&mut has_write)) {
                     flight.batch.refuse(first, error);
+                } else if let Some(error) = denial.take() {
+                    flight.batch.refuse(first, &error);
                 } else if flight.batch.refuse_if_too_large((first, bytes), flight.written.len(), self.limits.known()) {
                     flight.written.truncate(written);
                 }
@@ -204,13 +215,10 @@ impl Replica {
         &mut self,
         flight: &mut Flight,
         replies: &mut Frames<'_>,
+        records: &[Value<'_>],
         effects: &mut Vec<u8>,
         cx: &mut Context,
     ) -> Vec<Replies> {
-        // The records of scripts stand behind the marker, and are needed before it.
-        let commands: usize = flight.jobs.iter().map(Running::commands).sum();
-        let records = flight.scripts.and_then(|_| Frames(replies.0).nth(commands + 2)).map(Value::of);
-        let records = records.as_ref().map_or(&[][..], Value::list);
         let (mut answers, mut recorded) = (Vec::with_capacity(flight.jobs.len()), 0);
         let (mut failed_loads, mut returned) = (Vec::new(), Vec::new());
         for running in &flight.jobs {

@@ -14,12 +14,13 @@ use dynomite_protocol::{Database, Databases};
 use crate::batch::{Frames, Progress};
 use crate::call::Call;
 use crate::context::Context;
-use crate::effect::integer;
+use crate::effect::{Value, integer};
 use crate::entry::Term;
 use crate::key_counts::Class;
 use crate::marker::FlushNote;
 use crate::message::{Content, Sample};
 use crate::position::NodeId;
+use crate::recorder;
 use crate::replica::Replica;
 use crate::replica::flight::Flight;
 use crate::rules::Rule;
@@ -68,9 +69,12 @@ pub struct FlushCheck {
     counted: Option<Option<u64>>,
 }
 
-/// Reads the reply to `INFO commandstats`.
+/// Returns the number of successful flushes in the reply to `INFO commandstats`.
 fn count_flushes(info: &str) -> Option<u64> {
-    let calls = |name: &&str| value_of(info, name)?.strip_prefix("calls=")?.split(',').next()?.parse::<u64>().ok();
+    let number = |name: &str, field: &str| {
+        value_of(info, name)?.split(',').find_map(|pair| pair.strip_prefix(field))?.parse::<u64>().ok()
+    };
+    let calls = |name: &&str| Some(number(name, "calls=")?.saturating_sub(number(name, "failed_calls=").unwrap_or(0)));
     info.contains("# Commandstats").then(|| COMMANDS.iter().filter_map(calls).fold(0, u64::saturating_add))
 }
 
@@ -88,6 +92,11 @@ impl Size {
 impl FlushCheck {
     pub fn on_own_flush(&mut self) {
         self.own += 1;
+    }
+
+    /// Counts the flushes of the batch's scripts, which only their records show.
+    pub fn on_records(&mut self, records: &[Value<'_>]) {
+        self.own += recorder::count_flushes(records);
     }
 
     pub fn on_info_planned(&mut self) {

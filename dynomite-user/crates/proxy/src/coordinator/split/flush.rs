@@ -10,7 +10,6 @@ use dynomite_protocol::{Fault, Protocol, Reply, Request};
 use dynomite_ring::ConsistencyLevel;
 use smallvec::SmallVec;
 
-use crate::coordinator::Coordinator;
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::plain::missed;
@@ -20,6 +19,7 @@ use crate::coordinator::run::gather::{Comparison, Gather, Outcome};
 use crate::coordinator::run::in_flight::{InFlight, Ticket};
 use crate::coordinator::run::{Delivery, RequestState};
 use crate::coordinator::split::fragments::{Join, join_mut};
+use crate::coordinator::{Coordinator, Requester};
 
 pub(crate) struct Flush {
     sets: Vec<Gather>,
@@ -130,6 +130,23 @@ impl Flush {
 }
 
 impl Coordinator {
+    /// Writes a line to the node's log, so that an operator can find out who has emptied the cluster.
+    #[cold]
+    pub(crate) fn report_flush(&self, client: ClientId, request: &Request<'_>, effects: &impl Effects) {
+        if let Some(Some(state)) = self.clients.get(client.0 as usize)
+            && state.requester == Requester::Client
+            && state.session.refusal(request).is_none()
+        {
+            tracing::info!(
+                "the client at {} (user {:?}) has sent {} in database {}",
+                effects.addresses(client).0,
+                state.session.user().name(),
+                request.command.name,
+                state.session.database().number()
+            );
+        }
+    }
+
     pub(crate) fn on_flush(
         &mut self,
         client: ClientId,
