@@ -47,6 +47,7 @@ mod one_rack;
 mod order;
 mod partitions;
 mod peer_port;
+mod read_keys;
 mod rejoin;
 mod removed;
 mod repair;

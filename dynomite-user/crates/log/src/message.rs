@@ -18,6 +18,9 @@ use crate::reduced::Written;
 use crate::version::{Announcement, Version};
 pub(crate) use report::{Content, FileState, Fitness, History, ReplicaReport, Report};
 
+/// The id of a call whose sender waits for no answer. Earlier releases answer all the same, which the sender ignores.
+pub(crate) const UNANSWERED: u64 = 0;
+
 /// A message with the sender's hybrid logical clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {

@@ -22,6 +22,7 @@
 //! | `streams`, `delivery`, `truncation` | receives entries, and drops them |
 //! | `reduction`, `backlog`, `bridge` | keeps what an absent replica lacks; gives it the entries, or takes it past them |
 //! | `lacking`, `eviction` | keeps decisions from keys that the datastore lacks |
+//! | `recent_reads` | keeps followers from evicting the keys that clients read at the leader |
 //! | `source`, `rebuild`, `copying`, `readings` | finds the source of all keys; gets and gives their values |
 //! | `image_rate` | limits the rate of the images of one key |
 //! | `flush`, `retirement` | deletes the keys of the shard: for a client, and when other nodes own them |
@@ -54,6 +55,7 @@ mod open_keys;
 mod pace;
 mod readings;
 mod rebuild;
+mod recent_reads;
 mod recovery;
 mod redis;
 mod reduction;
@@ -137,6 +139,7 @@ pub struct Replica {
     image_rate: image_rate::ImageRate,
     questions: readings::Questions,
     eviction: eviction::Eviction,
+    recent_reads: recent_reads::RecentReads,
     audit: redis::audit::Audit,
     marks: redis::late_deletions::Marks,
     samples: redis::samples::Samples,

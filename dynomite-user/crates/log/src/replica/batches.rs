@@ -311,6 +311,9 @@ impl Replica {
             if let Some(entry) = flight.entry {
                 self.make_entry(&flight, entry, effects.into(), &answers, cx);
             }
+            if self.eviction.evicts() {
+                self.recent_reads.on_batch(&flight, &answers, self.store.bytes_appended(), cx);
+            }
             self.answer(&flight, answers, cx);
         }
         if !flight.steps.is_empty() {

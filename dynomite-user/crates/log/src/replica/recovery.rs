@@ -103,6 +103,7 @@ impl Replica {
             image_rate: Default::default(),
             questions: Default::default(),
             eviction: Default::default(),
+            recent_reads: Default::default(),
             audit: Default::default(),
             marks: Default::default(),
             samples: Default::default(),

@@ -9,7 +9,7 @@ use crate::call::{Barrier, Call, Failure};
 use crate::context::Context;
 use crate::entry::Term;
 use crate::executed::Arrival;
-use crate::message::{Message, Receipt, Route};
+use crate::message::{Message, Receipt, Route, UNANSWERED};
 use crate::position::{NodeId, Vector};
 use crate::replica::Replica;
 use crate::rules::Rule;
@@ -143,6 +143,9 @@ impl Router {
     }
 
     pub(super) fn reply(&mut self, task: &Task, (to, id): (NodeId, u64), answer: Message, cx: &mut Context) {
+        if id == UNANSWERED {
+            return;
+        }
         cx.calls.on_answer(to, id, &answer);
         let is_short = matches!(&answer, Message::Answer { outcome: Ok(one), .. } if one.frames.len() <= SHORT_BYTES);
         match task.blocking {
