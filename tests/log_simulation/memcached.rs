@@ -100,10 +100,11 @@ impl Memcached {
         is_found
     }
 
-    /// Returns the reply to `lru_crawler metadump`.
+    /// Returns the reply to `lru_crawler metadump`. Half of the processes begin it with `OK`, as 1.6.43 and later do.
     pub fn list_keys(&mut self, now: u64) -> Vec<u8> {
         let describe = |(key, item): (&String, &Item)| format!("key={} cas={} \n", key.replace(':', "%3A"), item.token);
-        (self.items(now).iter().map(describe).collect::<String>() + "END\r\n").into()
+        let start = if self.phase.is_multiple_of(2) { "OK\r\n" } else { "" };
+        [start, &self.items(now).iter().map(describe).collect::<String>(), "END\r\n"].concat().into()
     }
 
     pub fn serve(&mut self, mut commands: &[u8], now: u64) -> Vec<u8> {

@@ -1,6 +1,8 @@
 //! Clusters of memcached with the log.
 
+mod crawler;
 mod failures;
+mod listings;
 mod modes;
 mod ring;
 mod writes;

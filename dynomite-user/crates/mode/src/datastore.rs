@@ -10,6 +10,7 @@ use dynomite_state::Rule;
 
 use crate::environment::ModeEnvironment;
 use crate::memcached;
+use crate::memcached::trial::Trial;
 
 pub const HAD_KEYS: &str = "the datastore had keys before the log";
 /// The commands that the log needs, apart from those of clients.
@@ -37,7 +38,7 @@ pub fn content(cluster: &dyn ModeEnvironment) -> io::Result<Content> {
             None if memcached::has(cluster, memcached::LEFT)? => Content::Left,
             None if memcached::has(cluster, POSITIONS)? => Content::Logged,
             None if server.items > 0 => Content::Keys,
-            None => Content::Empty,
+            None => Trial::default().run(cluster)?.map_or(Content::Empty, Content::Unsuited),
         });
     }
     let (mut datastore, settings) = (cluster.datastore()?, cluster.log_settings());

@@ -1,6 +1,7 @@
 //! The same questions and notes as in `datastore`, for memcached. Each note is an item of its own.
 
 pub mod comparison;
+pub mod trial;
 
 use std::io;
 use std::time::Duration;

@@ -27,6 +27,7 @@ use crate::choice::ring_objection;
 use crate::datastore::{self, own_database};
 use crate::environment::ModeEnvironment;
 use crate::memcached;
+use crate::memcached::trial::Trial;
 use crate::plain::ToPlain;
 use crate::view::LogView;
 
@@ -63,6 +64,7 @@ pub struct Switch<'a> {
     /// The comparison that was asked for since then.
     comparison: Option<u64>,
     refusal: Option<(Option<String>, Moment)>,
+    trial: Trial,
     /// At the node that drives: why the last attempt has failed, when the next one is due, and the time between them.
     failure: Option<(String, Moment, Duration)>,
 }
@@ -91,6 +93,7 @@ impl<'a> Switch<'a> {
             suits_since: None,
             comparison: None,
             refusal: None,
+            trial: Trial::default(),
             failure: None,
         }
     }
@@ -210,9 +213,15 @@ impl<'a> Switch<'a> {
             cluster.elapsed(*at) >= if is_urgent && why.is_none() { TRIAL_PERIOD } else { REFUSAL_PERIOD }
         });
         if self.refusal.is_none() {
-            let Ok(refusal) = datastore::refusal(cluster) else {
+            let Ok(mut refusal) = datastore::refusal(cluster) else {
                 return Some("the datastore does not answer".to_owned());
             };
+            if refusal.is_none() && cluster.has_memcached() {
+                match self.trial.run(cluster) {
+                    Ok(result) => refusal = result,
+                    Err(error) => return Some(format!("the log's commands cannot be tried now: {error}")),
+                }
+            }
             let error = cluster.try_log_files().err();
             let of_files = error.map(|error| format!("the log's directory cannot be created: {error}"));
             self.refusal = Some((refusal.or(of_files), cluster.now()));

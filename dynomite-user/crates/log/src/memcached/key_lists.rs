@@ -74,6 +74,32 @@ impl List {
     }
 }
 
+/// A line of the reply to `LIST_KEYS`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ListLine {
+    /// The `OK` with which the reply begins since memcached 1.6.43.
+    Start,
+    Key,
+    End,
+    /// A later attempt may succeed.
+    Busy,
+    Unknown,
+}
+
+impl ListLine {
+    /// Classifies a line. For `ListLine::Key`, it leaves the decoded key in `key`.
+    pub fn read(line: &[u8], key: &mut Vec<u8>) -> ListLine {
+        const BUSY: [&[u8]; 3] = [b"BUSY", b"ERROR locked", b"ERROR Too many open connections"];
+        match line {
+            b"OK\r\n" => ListLine::Start,
+            b"END\r\n" => ListLine::End,
+            _ if read_key(line, key).is_some() => ListLine::Key,
+            _ if BUSY.iter().any(|start| line.starts_with(start)) => ListLine::Busy,
+            _ => ListLine::Unknown,
+        }
+    }
+}
+
 /// Reads the key of a line. After a slow reader memcached repeats its buffer, so a line may begin with a part of another one.
 fn read_key(line: &[u8], key: &mut Vec<u8>) -> Option<()> {
     let mut rest = &line[line.windows(4).rposition(|word| word == b"key=")? + 4..];
@@ -122,23 +148,26 @@ impl KeyLists {
         let (list, mut used, mut key) = (self.growing.as_mut()?, 0, Vec::new());
         list.used_at = now;
         for line in inbox.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n")) {
-            if line == b"END\r\n" {
-                self.complete.extend(self.growing.take());
-                self.refusals = 0;
-                return None;
-            }
-            if read_key(line, &mut key).is_none() {
-                self.refusals += 1;
-                if self.refusals == REFUSALS_QUIET {
-                    let reply = line.trim_ascii_end().escape_ascii();
-                    tracing::warn!(
-                        "a copy or a flush waits, because memcached refuses `lru_crawler metadump`: {reply}"
-                    );
+            match ListLine::read(line, &mut key) {
+                ListLine::Start => {}
+                ListLine::Key => list.add(&key),
+                ListLine::End => {
+                    self.complete.extend(self.growing.take());
+                    self.refusals = 0;
+                    return None;
                 }
-                self.on_lost(now);
-                return None;
+                ListLine::Busy | ListLine::Unknown => {
+                    self.refusals += 1;
+                    if self.refusals == REFUSALS_QUIET {
+                        let reply = line.trim_ascii_end().escape_ascii();
+                        tracing::warn!(
+                            "a copy or a flush waits, because memcached refuses `lru_crawler metadump`: {reply}"
+                        );
+                    }
+                    self.on_lost(now);
+                    return None;
+                }
             }
-            list.add(&key);
             used += line.len();
         }
         Some(used)

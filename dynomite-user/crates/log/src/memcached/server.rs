@@ -23,6 +23,8 @@ pub struct Server {
     /// The memory of the items, and its limit.
     pub bytes: [u64; 2],
     pub evicts: bool,
+    /// The second since 1970 in which the process has started.
+    pub started_at: u64,
     pub(crate) flushes: u64,
     pub(crate) forbids_flush: bool,
     pub(crate) item_bytes_max: u64,
@@ -51,6 +53,7 @@ impl Server {
             items: number("curr_items"),
             bytes: ["bytes", "limit_maxbytes"].map(number),
             evicts: stat(settings, "evictions") != Some(b"off"),
+            started_at: number("time").saturating_sub(number("uptime")),
             flushes: number("cmd_flush"),
             forbids_flush: is_off("flush_enabled"),
             item_bytes_max: stat(settings, "item_size_max").and_then(unsigned).unwrap_or(u64::MAX),
