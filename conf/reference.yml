@@ -72,7 +72,7 @@ dyn_o_mite:
   # One of: any, local, off. Live
   stats_legacy: local
 
-  # /metrics also has the names and labels of release 091a0e6. Set it to false unless a query needs them.
+  # /metrics also has the names and labels of the first release. Set it to false unless a query needs them.
   # true or false. Live
   legacy_metrics: true
 
@@ -422,7 +422,7 @@ dyn_o_mite:
   tls_migration: require
 
   # The RSA key of C Dynomite's encryption, the same on all nodes. Only used without peer_tls. See
-  # docs/migrating.md.
+  # docs/c-dynomite.md.
   # pem_key_file: conf/dynomite.pem
 
   # --- Limits
@@ -552,8 +552,8 @@ dyn_o_mite:
     # One of: auto, native, generic, off
     xdp: auto
 
-    # observe: count what should not come in. enforce: drop it, and do not start if that is not possible. A
-    # node that joins must then be in the dyn_seeds of a member.
+    # observe: count what should not come in. enforce: drop it, and do not start if that is not possible. For
+    # new nodes, see docs/membership.md.
     # One of: observe, enforce
     guard: observe
 

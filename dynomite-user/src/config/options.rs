@@ -71,7 +71,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "C Dynomite's paths that change something, such as GET /state/standby: any: from every host, local: from this machine or with admin_token, off: not at all. Paths below /v1 are not affected.",
                 |config, value| config.stats_legacy = choose(value.text(), StatsLegacy::parse, StatsLegacy::NAMES)?;
             "legacy_metrics" Flag, Is("true"), live legacy_metrics,
-                "/metrics also has the names and labels of release 091a0e6. Set it to false unless a query needs them.",
+                "/metrics also has the names and labels of the first release. Set it to false unless a query needs them.",
                 |config, value| config.legacy_metrics = value.flag();
             "drain_seconds" Count(0, 3600), Is("0"), live drain_time,
                 "How long a node serves on after it was asked to stop or to leave. /readyz answers 503 meanwhile, so that load balancers send clients elsewhere.",
@@ -359,7 +359,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                  anywhere. See docs/security.md.",
                 |config, value| config.tls_migration = choose(value.text(), Migration::parse, Migration::NAMES)?;
             "pem_key_file" Path, Absent("conf/dynomite.pem"),
-                "The RSA key of C Dynomite's encryption, the same on all nodes. Only used without peer_tls. See docs/migrating.md.",
+                "The RSA key of C Dynomite's encryption, the same on all nodes. Only used without peer_tls. See docs/c-dynomite.md.",
                 |config, value| config.pem_key_file = Some(value.text().into());
         },
     ),

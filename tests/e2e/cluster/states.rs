@@ -52,7 +52,7 @@ fn a_node_that_is_warmed_up_keeps_writes_for_later() {
     assert!(node.stat("state_refused") >= 5);
 }
 
-/// The steps of docs/repair.md, "Filling a datastore by hand".
+/// The steps of docs/plain.md, "Filling a datastore by hand".
 #[test]
 fn an_operator_fills_an_empty_datastore_and_a_client_cannot_empty_one() {
     let (Some(datastore), Some(source)) = (Datastore::redis(), Datastore::redis()) else { return };

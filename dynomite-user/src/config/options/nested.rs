@@ -46,7 +46,7 @@ pub const KERNEL: &[OptionRow] = rows! {
          off for the interface.",
         |config, value| config.kernel.xdp = choose(value.text(), Xdp::parse, Xdp::NAMES)?;
     "guard" Choice(GuardMode::NAMES), Is("observe"),
-        "observe: count what should not come in. enforce: drop it, and do not start if that is not possible. A node that joins must then be in the dyn_seeds of a member.",
+        "observe: count what should not come in. enforce: drop it, and do not start if that is not possible. For new nodes, see docs/membership.md.",
         |config, value| config.kernel.guard = choose(value.text(), GuardMode::parse, GuardMode::NAMES)?;
     "guard_syn_rate" Count(0, MAX), Is("0"),
         "New connections a second from one address, to listen and to stats_listen. Members may open more. 0: no limit.",

@@ -139,7 +139,7 @@ impl Sections for ShownLog {
         section.gauge("bytes", "the size of the entries that the log keeps", status.bytes as u64);
         section.gauge(
             "full",
-            "1 while the log is at log_bytes_max, so that writes fail after the timeout",
+            "1 while the log can make no more room, so that writes fail after the timeout",
             status.is_full.into(),
         );
         section.gauge(
