@@ -2,10 +2,10 @@
 //! today's daemon must go on from them.
 //!
 //! A sample has a directory for each host, with its `hints_directory` as `state`, and its datastore's keys and markers as
-//! `dump.rdb`.
+//! `dump.rdb`. A host of memcached has `items` instead.
 
 use std::fs::{self, File};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -17,15 +17,16 @@ use tempfile::TempDir;
 
 use super::facts::directory;
 use super::keys::{self, words_of};
-use super::tree;
+use super::{scripts, tree};
 
 pub const STOPPED: &str = "log-stopped";
 pub const KILLED: &str = "log-killed";
+pub const MEMCACHED: &str = "log-memcached";
 const DC_ONE: &str = "DYNO_CONFIG:CONN_CONSISTENCY dc_one";
 
 /// Three racks, whose hosts have their files in `root`.
-struct Site {
-    cluster: Cluster,
+pub struct Site {
+    pub cluster: Cluster,
     root: TempDir,
 }
 
@@ -33,22 +34,38 @@ struct Site {
 fn shape(sample: &str) -> Shape {
     let shape = match sample {
         STOPPED => Shape::redis(1, 3, 2).line("replication: auto"),
+        MEMCACHED => Shape::memcached_log(1, 3, 1),
         _ => Shape::redis(1, 3, 1).line("replication: log"),
     };
     shape.line("read_consistency: dc_quorum").line("write_consistency: dc_quorum")
 }
 
-fn host_directory(root: &Path, host: usize) -> PathBuf {
+pub fn host_directory(root: &Path, host: usize) -> PathBuf {
     root.join(format!("host{host}"))
 }
 
+/// An upgrade finds a log where the release has left it. The file `original` shows that by its own inode and time of
+/// creation, so a restored sample needs those of the restored file.
+fn mark_logs_as_original(root: &Path) {
+    for file in tree::files(root).iter().filter(|file| file.ends_with("original")) {
+        let path = root.join(file);
+        let metadata = fs::metadata(&path).expect("a file");
+        let created = metadata.created().ok().and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+        fs::write(&path, format!("{} {}\n", metadata.ino(), created.unwrap_or_default().as_nanos())).expect("written");
+    }
+}
+
 impl Site {
-    /// `prepare` sees the datastores before the nodes start. `None`: Redis is missing, which is reported.
+    /// `prepare` sees the datastores before the nodes start. `None`: the datastore is missing, which is reported.
     fn start(shape: Shape, root: TempDir, program: &Path, prepare: impl FnOnce(&mut [Client])) -> Option<Site> {
+        mark_logs_as_original(root.path());
         let places = places(&shape);
         let start_datastore = |host: usize| {
             let directory = host_directory(root.path(), host);
             fs::create_dir_all(directory.join("state")).expect("a directory");
+            if shape.kind == Kind::Memcached {
+                return shape.start_datastore();
+            }
             let datastore = Datastore::start_with(Kind::Redis, &["--dir", directory.to_str().expect("a text")])?;
             until("the datastore has loaded its file", || !datastore.client().ask("DBSIZE").is_error());
             Some(datastore)
@@ -70,7 +87,7 @@ impl Site {
     }
 
     /// Starts the released daemon with a boot id of its own, so that the sample is of another boot on every machine.
-    fn released(sample: &str) -> Site {
+    pub fn released(sample: &str) -> Site {
         let root = tempfile::tempdir().expect("a directory");
         let (boot, program) = (root.path().join("boot"), root.path().join("dynomite"));
         fs::write(&boot, "the boot of the sample\n").expect("written");
@@ -79,12 +96,14 @@ impl Site {
         let script = format!("#!/bin/sh\nexec unshare -m sh -c '{mount} && exec \"$0\" \"$@\"' {daemon:?} \"$@\"\n");
         fs::write(&program, script).expect("written");
         fs::set_permissions(&program, fs::Permissions::from_mode(0o700)).expect("executable");
-        let site = Site::start(shape(sample), root, &program, |_| {}).expect("recording needs Redis");
-        keys::write_first(&mut site.cluster.client(0));
+        let site = Site::start(shape(sample), root, &program, |_| {}).expect("recording needs the datastore");
+        until("the log has its newest version", || {
+            site.cluster.members.iter().all(|member| member.node.has_newest_log())
+        });
         site
     }
 
-    fn restored(release: &str, sample: &str, prepare: impl FnOnce(&mut [Client])) -> Option<Site> {
+    pub fn restored(release: &str, sample: &str, prepare: impl FnOnce(&mut [Client])) -> Option<Site> {
         println!("release {release}");
         let root = tempfile::tempdir().expect("a directory");
         tree::copy(&directory(release).join(sample), root.path());
@@ -99,9 +118,11 @@ impl Site {
     }
 
     /// Saves the files of all hosts. No node may run.
-    fn save(&self, release: &str, sample: &str) {
+    pub fn save(&self, release: &str, sample: &str) {
         for (host, mut datastore) in self.cluster.datastores().into_iter().enumerate() {
-            assert_eq!(datastore.ask("SAVE"), Value::ok());
+            if self.cluster.shape.kind == Kind::Redis {
+                assert_eq!(datastore.ask("SAVE"), Value::ok());
+            }
             tree::copy(
                 &host_directory(self.root.path(), host),
                 &host_directory(&directory(release).join(sample), host),
@@ -109,7 +130,7 @@ impl Site {
         }
     }
 
-    fn stop_rack(&mut self, rack: usize) {
+    pub fn stop_rack(&mut self, rack: usize) {
         for member in self.cluster.members.iter_mut().filter(|member| member.place.rack == rack) {
             assert_eq!(member.node.stop(), Some(0));
         }
@@ -131,10 +152,18 @@ impl Site {
             assert_eq!(self.cluster.client(host).ask("INCR afterwards"), Value::Integer(host as i64 + 1));
         }
         self.cluster.until_equal();
+        self.assert_log_kept();
+    }
+
+    #[track_caller]
+    pub fn assert_log_kept(&self) {
         for Member { node, .. } in &self.cluster.members {
             let log = node.log();
             assert_eq!(node.stat("rebuilds"), 0, "{log}");
-            assert!(!log.contains("plain replication") && !log.contains("damaged"), "{log}");
+            assert!(
+                !log.contains("plain replication") && !log.contains("damaged") && !log.contains("is a copy"),
+                "{log}"
+            );
         }
     }
 }
@@ -148,6 +177,8 @@ pub fn record(release: &str) {
 /// The racks stop one after the other, so each has writes that those before it lack.
 fn record_stopped(release: &str) {
     let mut site = Site::released(STOPPED);
+    keys::write_first(&mut site.cluster.client(0));
+    scripts::record(release, &site.cluster);
     site.cluster.until_equal();
     site.stop_rack(2);
     keys::write_later(&mut site.cluster.client(0));
@@ -165,6 +196,7 @@ pub fn check_stopped(release: &str) {
     };
     let Some(site) = Site::restored(release, STOPPED, values) else { return };
     site.assert_whole(&[("GET simple", "11")], 1);
+    scripts::check(release, &site.cluster);
     for Member { node, .. } in &site.cluster.members {
         assert_eq!(node.stat("keys_copied"), 0, "the writes must come from the entries: {}", node.log());
     }
@@ -173,6 +205,7 @@ pub fn check_stopped(release: &str) {
 /// One follower misses the later writes. The leader dies with a doubt, and with a decision that only it has logged.
 fn record_killed(release: &str) {
     let mut site = Site::released(KILLED);
+    keys::write_first(&mut site.cluster.client(0));
     // A replica compares a key with that of the origin only if it may have expired.
     keys::write(&mut site.cluster.client(0), &["SET doubted 10 PXAT 9999999999000", "RPUSH proposed first"]);
     site.cluster.until_equal();

@@ -5,8 +5,11 @@ mod documents;
 mod facts;
 mod keys;
 mod log;
+mod memcached;
 mod probes;
 mod record;
+mod replacement;
+mod scripts;
 mod state;
 mod tools;
 mod tree;
@@ -180,6 +183,34 @@ fn saved_moves_are_used() {
 #[test]
 fn a_saved_identity_is_kept() {
     releases_with("state/identity-dc0-rack0").iter().for_each(|release| state::check_identity(release));
+}
+
+#[test]
+fn a_removed_member_stays_out() {
+    for release in releases_with("state/removals-dc0-rack0-1000") {
+        state::check_removals(&release);
+    }
+}
+
+#[test]
+fn saved_holders_keep_a_replaced_node_out() {
+    for release in releases_with(replacement::SAMPLE) {
+        replacement::check_holders(&release);
+    }
+}
+
+#[test]
+fn a_duplicate_does_not_start() {
+    for release in releases_with(replacement::SAMPLE) {
+        replacement::check_duplicate(&release);
+    }
+}
+
+#[test]
+fn the_log_of_memcached_keeps_its_items_and_delivers_the_missed_ones() {
+    for release in releases_with(log::MEMCACHED) {
+        memcached::check(&release);
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use dynomite_tests::{Kind, Node, NodeOptions};
 use super::documents::Scene;
 use super::facts::{Facts, directory};
 use super::probes::{self, PEER, portable, run};
-use super::{log, state, tools};
+use super::{log, memcached, replacement, state, tools};
 
 /// Some metrics appear only after an event. A fact is recorded if so many runs all show it.
 const RUNS: usize = 3;
@@ -44,7 +44,9 @@ fn record_a_release() {
     record_scene(release, "kernel_", Scene::kernel, &["/info".to_owned(), "/kernel".to_owned()]);
     record_scene(release, "log_", || Scene::cluster(true), &paths);
     state::record(release);
+    replacement::record(release);
     log::record(release);
+    memcached::record(release);
     tools::record(release);
 }
 
@@ -60,7 +62,14 @@ fn record_scene(release: &str, prefix: &str, start: fn() -> Option<Scene>, paths
         all.iter_mut().zip(&next).for_each(|(all, next)| all.keep_honoured(next));
         all
     };
-    let [fields, metrics, lean_metrics] = (0..RUNS).map(observe).reduce(common).expect("there are runs");
+    let [mut fields, mut metrics, mut lean_metrics] = (0..RUNS).map(observe).reduce(common).expect("there are runs");
+    // These facts depend on the timing of the start and the kill, and a busy machine may show them in every run.
+    let accidental: &[&str] =
+        if prefix == "log_" { &["missed_writes_by_reason", ".peers[] .latency[]"] } else { &["log_state_info"] };
+    for facts in [&mut fields, &mut metrics, &mut lean_metrics] {
+        facts.leave_out(accidental);
+    }
+    lean_metrics.leave_out(&["reads_failed_over"]);
     fields.save(release, &format!("{prefix}fields.txt"));
     metrics.save(release, &format!("{prefix}metrics.txt"));
     lean_metrics.save(release, &format!("{prefix}lean_metrics.txt"));
@@ -80,7 +89,7 @@ fn options(reference: &str) -> Vec<String> {
             continue;
         }
         // A check must not ask a name server.
-        let hosts = ["node1.example.com", "node2.example.com", "redis1.example.com", "redis.example.com"];
+        let hosts = ["node1", "node2", "node3", "redis1", "redis"].map(|host| format!("{host}.example.com"));
         let value = hosts.iter().fold(value.to_owned(), |value, host| value.replace(host, "localhost"));
         assert!(!value.contains("example.com"), "{key}: {value}");
         match (value.trim(), next.strip_prefix("- ")) {
@@ -132,11 +141,15 @@ fn variants(usage: &str) -> Vec<String> {
 fn expand(usage: &str) -> Vec<String> {
     let Some((before, rest)) = usage.split_once('<') else { return vec![usage.replace(['[', ']'], "")] };
     let (choices, after) = rest.split_once('>').expect("the end of a placeholder");
+    let seed = format!("{PEER}:other:localdc:0");
     let example = |choice| match choice {
         "name" | "NAME" | "ADDRESS" => PEER,
         "OPTION" => "timeout",
         "RACK" => "other",
         "0-11" | "1-10" | "VALUE" | "KEY" | "TOKENS" | "ID" => "5",
+        "HOST:PORT:RACK:DATACENTER:TOKENS" => &seed,
+        // The daemon could take an unknown placeholder for a host, and ask a name server.
+        word if word.contains(char::is_uppercase) => panic!("{usage}: {word} needs an example"),
         word => word,
     };
     choices.split('|').flat_map(|choice| expand(&format!("{before}{}{after}", example(choice)))).collect()
@@ -157,5 +170,7 @@ fn commands(list: &str) -> Vec<String> {
     }
     let lines: Vec<&str> = list.lines().collect();
     let usages = lines.windows(2).filter(|pair| pair[1].starts_with("    ")).flat_map(|pair| variants(pair[0]));
+    // The list does not show the argument of this command.
+    let usages = usages.map(|usage| if usage == "decommission" { format!("{usage} {PEER}") } else { usage });
     ["status --json".to_owned()].into_iter().chain(usages).collect()
 }

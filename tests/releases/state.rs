@@ -84,6 +84,8 @@ fn cluster(places: &[Placement; 3], has_all_seeds: bool) -> Vec<(Node, Datastore
 /// Lets the daemon under test write the samples.
 pub fn record(release: &str) {
     let samples = directory(release).join("state");
+    record_removals(&samples);
+
     let mut nodes = cluster(&racks(), false);
     nodes[1].0.kill();
     let (node, _, state) = &mut nodes[0];
@@ -112,6 +114,17 @@ pub fn record(release: &str) {
     until("it has moved", || json_of(node, "/v1/jobs")[0]["state"] == "done");
     assert_eq!(node.stop(), Some(0));
     copy(state.path(), &samples, "ring-");
+}
+
+fn record_removals(samples: &Path) {
+    let mut nodes = cluster(&racks(), true);
+    nodes[1].0.kill();
+    let path = format!("/v1/remove?node={}", nodes[1].0.peer_address());
+    let (node, _, state) = &mut nodes[0];
+    until("the removal is accepted", || node.http("POST", &path, "").0 < 300);
+    until("the removal is saved", || state.path().join("removals-dc0-rack0-1000").exists());
+    assert_eq!(node.stop(), Some(0));
+    copy(state.path(), samples, "removals-");
 }
 
 /// A node refuses a move in its first seconds.
@@ -176,6 +189,15 @@ pub fn check_moves(release: &str) {
     assert_eq!(json_of(&node, "/v1/ring")[0]["tokens"], json!([MOVED]), "{}", node.log());
     let node = start(&peer, &[moved.clone(), third.clone()]);
     assert_eq!(peers(&node), [described(&Placement { token: MOVED, ..moved }), described(&third)], "{}", node.log());
+}
+
+/// The configuration still has a seed at the place of the removed member, and no member runs.
+pub fn check_removals(release: &str) {
+    let Some(datastore) = Datastore::redis() else { return };
+    let places = racks().map(|place| Placement { host: Host::fresh(), ..place });
+    let state = sample(release, "removals-");
+    let node = Node::start(options(&places[0], &places, &datastore, state.path()).line("enable_gossip: true"));
+    assert_eq!(peers(&node), [described(&places[2])], "{}", node.log());
 }
 
 /// No member runs, so the node can have the cluster's identity only from the file, whose second line it is.

@@ -18,8 +18,15 @@ pub fn files(root: &Path) -> Vec<PathBuf> {
 }
 
 pub fn copy(from: &Path, to: &Path) {
+    copy_with_prefixes(from, to, &[""]);
+}
+
+/// Copies the files whose relative paths begin with one of the prefixes.
+pub fn copy_with_prefixes(from: &Path, to: &Path, prefixes: &[&str]) {
     for file in files(from) {
-        write(&to.join(&file), &fs::read(from.join(&file)).expect("a file"));
+        if prefixes.iter().any(|prefix| file.to_string_lossy().starts_with(prefix)) {
+            write(&to.join(&file), &fs::read(from.join(&file)).expect("a file"));
+        }
     }
 }
 
