@@ -100,7 +100,7 @@ impl Scene {
     /// Returns the fields of a node that is not ready.
     pub fn fields_in_standby(&self) -> Facts {
         self.node().get("/state/standby");
-        let facts = self.fields(&["/v1/server".to_owned()]);
+        let facts = self.fields(&["/v1/server".to_owned(), "/v1/overview".to_owned()]);
         self.node().get("/state/normal");
         until("the node serves again", || self.node().client().ask("SET k v") == Value::ok());
         facts
