@@ -65,6 +65,8 @@ mod readiness;
 #[cfg(test)]
 mod reads;
 #[cfg(test)]
+mod reduced_lives;
+#[cfg(test)]
 mod regressions;
 #[cfg(test)]
 mod restarts;

@@ -11,9 +11,9 @@ use crate::world::World;
 const LIMIT: usize = 256 << 10;
 /// The files of the first kind of disk keep no more than the memory does.
 const SMALL_DISK: u64 = 1;
-const LARGE_DISK: u64 = 1000;
+pub const LARGE_DISK: u64 = 1000;
 
-fn start(racks: &[usize], disk_factor: u64) -> World {
+pub fn start(racks: &[usize], disk_factor: u64) -> World {
     let mut world = World::new(fastrand::Rng::with_seed(1), racks);
     (world.bytes_max, world.disk_factor, world.jitter) = (LIMIT, disk_factor, 1);
     world.restart_all(|_| {});
@@ -23,14 +23,14 @@ fn start(racks: &[usize], disk_factor: u64) -> World {
 }
 
 /// Cuts the nodes before this one from the others.
-fn cut(world: &mut World, first: usize) {
+pub fn cut(world: &mut World, first: usize) {
     let count = world.nodes.len();
     world.cuts.extend((0..first).flat_map(|one| (first..count).flat_map(move |other| [(one, other), (other, one)])));
     world.run(2500);
 }
 
 /// Writes four times the limit through a node, to 100 keys of its own.
-fn overflow(world: &mut World, at: usize) {
+pub fn overflow(world: &mut World, at: usize) {
     for number in 0..200 {
         world.send(at, at, &words(&format!("SET {at}:{} {number}{}", number % 100, "x".repeat(5000))));
         world.run(30);
@@ -50,11 +50,11 @@ pub fn overflow_keys(world: &mut World, at: usize) {
     }
 }
 
-fn counts(world: &World, at: usize) -> Counts {
+pub fn counts(world: &World, at: usize) -> Counts {
     world.nodes[at].writer.as_ref().unwrap().status().counts
 }
 
-fn read(world: &mut World, line: &str) -> String {
+pub fn read(world: &mut World, line: &str) -> String {
     let millis = world.wall_millis(0);
     world.nodes[0].datastore.ask(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), millis).join(" ")
 }
@@ -64,7 +64,7 @@ fn count_keys(world: &mut World, at: usize) -> i64 {
     dynomite_log::Value::of(&world.nodes[at].datastore.execute(&words("DBSIZE"), millis)).integer().unwrap()
 }
 
-fn lost(world: &World) -> u64 {
+pub fn lost(world: &World) -> u64 {
     world.nodes.iter().map(|node| node.writer.as_ref().unwrap().status().loss.entries).max().unwrap()
 }
 

@@ -48,11 +48,12 @@ fn digest(key: &[u8], element: &[u8]) -> [u8; 16] {
     std::array::from_fn(|at| digest[at])
 }
 
-/// Returns true if an update belongs to a life of its key that had ended before the last reduced write.
+/// Returns true if an update belongs to a life of its key that had ended before a reduced write created the key again.
+/// Any other write after the deadline has found the key alive, for example because of an extension.
 fn is_of_earlier_life(entry: &Entry, update: &Effect, written: &Written) -> bool {
     let is_own = |other: &Effect| other.head.kind == Kind::Deadline && other.key == update.key;
     let set = || entry.effects().filter(is_own).last()?.head.deadline.filter(|_| update.head.probe == ABSENT);
-    u64::try_from(update.head.probe).ok().or_else(set).is_some_and(|deadline| deadline <= written.last.millis())
+    u64::try_from(update.head.probe).ok().or_else(set).is_some_and(|deadline| written.may_be_created_after(deadline))
 }
 
 /// Merges PEXPIREAT or PERSIST.
@@ -60,7 +61,10 @@ fn merge_deadline(stamp: Stamp, change: Effect, written: &Written) -> Verdict {
     let has_ended = |deadline: u64| written.last > stamp && deadline <= written.last.millis();
     let (is_replaced, is_over) = (written.deadline.0 > stamp, change.head.deadline.is_some_and(has_ended));
     // The deadline deletes the key before a reduced update, or the key has lived on past the end that this replica has seen.
-    let needs_copy = if is_over { !is_replaced } else { u64::try_from(change.head.probe).is_ok_and(has_ended) };
+    let is_reborn = |deadline: u64| has_ended(deadline) && written.may_be_created_after(deadline);
+    let has_lived_on =
+        u64::try_from(change.head.probe).is_ok_and(is_reborn) && !change.head.deadline.is_some_and(is_reborn);
+    let needs_copy = is_over && !is_replaced || has_lived_on;
     let effect = Some(change).filter(|_| !is_replaced && !needs_copy);
     Verdict { effect, dropped: Dropped::Reduced, differs: true, needs_copy, inherited: None }
 }
@@ -124,7 +128,9 @@ impl Reduced {
         let (is_late, is_updated) =
             (written.last > stamp, |[overwritten, updated]: Stamps| overwritten < stamp && stamp < updated);
         if is_late && is_of_earlier_life(entry, update, written) && Rule::Life.holds() {
-            return Verdict { differs: true, ..Verdict::default() };
+            // Without the time of the creation, a later change of the deadline may be an extension.
+            let needs_copy = written.created_millis.is_none() && changed > stamp;
+            return Verdict { differs: true, needs_copy, ..Verdict::default() };
         }
         if is_late
             && (overwrites_elements(update) || is_unknown)

@@ -31,6 +31,10 @@ pub struct Written {
     /// The last entry of each stream that has written the key.
     pub writers: Vector,
     kinds: u8,
+    /// When an update has last begun a life of the key, in milliseconds, or 0 if none has. `None`: that is unknown, because
+    /// messages and the tables of earlier releases do not have it.
+    #[serde(skip)]
+    pub created_millis: Option<u64>,
 }
 
 fn kinds_of(effect: &Effect) -> u8 {
@@ -65,17 +69,30 @@ impl Written {
         let kinds =
             kinds_of(effect) | if is_awaited { AWAITED } else { 0 } | if finds_nothing(effect) { 0 } else { CHANGES };
         let deadline = if effect.changes_deadline() { (last, effect.head.deadline) } else { Default::default() };
-        Some(Written { last, overwritten, deadline, writers: Vector::of(entry.origin, entry.number), kinds })
+        let is_creation = effect.head.probe == ABSENT && effect.may_create();
+        let created_millis = Some(if is_creation { last.millis() } else { 0 });
+        let writers = Vector::of(entry.origin, entry.number);
+        Some(Written { last, overwritten, deadline, writers, kinds, created_millis })
     }
 
     /// Adds earlier effects, or concurrent ones.
     pub fn join(&mut self, other: &Written) {
+        self.created_millis = self.created_millis.zip(other.created_millis).map(|(own, earlier)| {
+            // A key that is missing before its deadline has only lost its last element, and another replica may have more.
+            let was_emptied = other.deadline.0 < self.last && other.deadline.1.is_some_and(|deadline| own < deadline);
+            if was_emptied { earlier } else { own.max(earlier) }
+        });
         if other.deadline.0 > self.deadline.0 {
             self.deadline = other.deadline;
         }
         (self.last, self.overwritten) = (self.last.max(other.last), self.overwritten.max(other.overwritten));
         self.writers.join(&other.writers);
         self.kinds |= other.kinds;
+    }
+
+    /// Returns true if the key may have begun another life since this deadline.
+    pub fn may_be_created_after(&self, deadline: u64) -> bool {
+        deadline <= self.created_millis.unwrap_or(self.last.millis())
     }
 
     pub fn without_elements(self) -> Written {
@@ -107,7 +124,8 @@ impl Written {
 pub struct Streams(Vec<Origin>);
 
 type PackedStamp = (u64, usize);
-/// The stamps of the overwrite and of the deadline are left out if they are the last one.
+/// The stamps of the overwrite and of the deadline are left out if they are the last one. `created_millis` follows if it is
+/// known, where earlier releases ignore it.
 type Packed = (u8, PackedStamp, [Option<PackedStamp>; 2], Option<u64>, SmallVec<[(usize, u64); 4]>);
 
 impl Streams {
@@ -126,23 +144,28 @@ impl Streams {
         Some(Stamp(micros, *self.0.get(position)?))
     }
 
-    pub fn pack(&mut self, Written { last, overwritten, deadline, writers, kinds }: &Written) -> Vec<u8> {
+    pub fn pack(&mut self, written: &Written) -> Vec<u8> {
+        let Written { last, overwritten, deadline, writers, kinds, created_millis } = written;
         let earlier = [*overwritten, deadline.0].map(|stamp| (stamp != *last).then(|| self.pack_stamp(stamp)));
         let writers = writers.iter().map(|(origin, number)| (self.position(origin), number)).collect();
         let packed: Packed = (*kinds, self.pack_stamp(*last), earlier, deadline.1, writers);
         let mut bytes = Vec::with_capacity(64);
         write_value(&packed, &mut bytes);
+        if let Some(millis) = created_millis {
+            write_value(millis, &mut bytes);
+        }
         bytes
     }
 
     pub fn unpack(&self, bytes: &[u8]) -> Option<Written> {
-        let (kinds, last, earlier, deadline, numbers): Packed = postcard::from_bytes(bytes).ok()?;
+        let ((kinds, last, earlier, deadline, numbers), rest): (Packed, _) = postcard::take_from_bytes(bytes).ok()?;
+        let created_millis = postcard::from_bytes(rest).ok();
         let mut writers = Vector::default();
         for (position, number) in numbers {
             writers.set(*self.0.get(position)?, number);
         }
         let [overwritten, changed] = earlier.map(|stamp| self.unpack_stamp(stamp.unwrap_or(last)));
         let (last, deadline) = (self.unpack_stamp(last)?, (changed?, deadline));
-        Some(Written { last, overwritten: overwritten?, deadline, writers, kinds })
+        Some(Written { last, overwritten: overwritten?, deadline, writers, kinds, created_millis })
     }
 }
