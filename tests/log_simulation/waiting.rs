@@ -2,8 +2,8 @@
 
 use dynomite_tests::resp::words;
 
-use crate::histories::{status, values};
-use crate::shards::ask;
+use crate::histories::{cluster, status, values};
+use crate::shards::{ask, replies};
 use crate::world::World;
 
 const FIRST_CLIENT: usize = 100;
@@ -76,4 +76,21 @@ fn the_cost_of_a_waiting_client_does_not_grow_with_their_number() {
         assert!(arrival[at] <= 5 * few_arrival[at], "{few_arrival:?} {arrival:?}");
         assert!(end[at] <= 5 * few_end[at], "{few_end:?} {end:?}");
     }
+}
+
+#[test]
+fn a_relay_that_dies_leaves_no_blocking_command_without_a_reply() {
+    let mut world = cluster(&[3], false);
+    assert_eq!(ask(&mut world, 0, 0, "RPUSH q a"), ":1\r\n");
+    // Node 2 forwards its calls to node 0. It hears that node directly, and sends to it through node 1.
+    world.nodes[2].is_datastore_up = false;
+    world.disconnect(2);
+    world.cuts.insert((2, 0));
+    world.run(800);
+    world.kill(1, false);
+    world.send(2, 1, &words("BLPOP q 1"));
+    world.run(50);
+    world.cuts.clear();
+    world.run(8000);
+    assert_eq!(replies(&mut world, 1), "*2\r\n$1\r\nq\r\n$1\r\na\r\n");
 }

@@ -73,9 +73,11 @@ pub fn choose(call: &Call, route: Option<&Route>, replica: Option<&Replica>, vie
             .max_by_key(|one| (fitness(one.id), one.is_in_own_rack));
         match best.filter(|best| fitness(best.id) != Fitness::Unable) {
             None => return Choice::Wait(Failure::NoReplica),
-            // Such a call is not repeated, so only the end of its link may lose it.
+            // Such a call is not repeated, so only the end of its link may lose it. A relay could lose it unnoticed.
             Some(best)
-                if best.id != view.id && call.wait.is_some() && !view.peers.hears_directly(best.id, view.now) =>
+                if best.id != view.id
+                    && call.wait.is_some()
+                    && view.peers.next_hop(best.id, view.now) != Some(best.id) =>
             {
                 return Choice::Wait(Failure::NoReplica);
             }

@@ -69,7 +69,7 @@ impl Router {
         for task in self.tasks.values_mut() {
             if let (State::Sent { to, id, is_home: true, .. }, Some(blocking)) = (&task.state, &mut task.blocking) {
                 blocking.is_recalled = true;
-                cx.send(*to, Message::Unblock { id: *id, with_error: false });
+                cx.send_through(*to, *to, Message::Unblock { id: *id, with_error: false });
             }
         }
     }
@@ -94,7 +94,7 @@ impl Router {
         match *state {
             State::Parked | State::Waiting(_) => self.finish(number, replies(end), Vector::default(), cx),
             State::Sent { to, id, is_home: true, .. } => {
-                cx.send(to, Message::Unblock { id, with_error: end == UNBLOCKED });
+                cx.send_through(to, to, Message::Unblock { id, with_error: end == UNBLOCKED });
             }
             State::Sent { .. } | State::Here | State::Applying(..) => {}
         }
