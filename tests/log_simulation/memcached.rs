@@ -31,11 +31,15 @@ pub struct Memcached {
     second: u64,
     last_token: u64,
     flushes: u64,
+    /// After `flush_all 1`, every item vanishes until this second has ended.
+    wiped_in: Option<u64>,
     /// The options `-F` and `-I`.
     pub forbids_flush: bool,
     pub item_bytes_max: usize,
     /// It has no room for any item, and can evict none.
     pub is_full: bool,
+    /// Another program keeps the crawler busy.
+    pub is_crawling: bool,
     /// An eviction, a flush or the lack of room has taken the item of the markers, and nobody has stored it again.
     pub has_dropped_positions: bool,
 }
@@ -112,6 +116,10 @@ impl Memcached {
         let mut replies = Vec::new();
         while let Some((words, data, len)) = first_command(commands) {
             let mut reply = self.execute(&words, data);
+            if self.wiped_in == Some(self.second) {
+                self.evict(POSITIONS);
+                self.items.clear();
+            }
             if TRACED.get().is_some_and(|key| words.contains(&key.as_str()) || words[0] == "flush_all") {
                 let [data, reply] = [data, &reply].map(|bytes| bytes[..bytes.len().min(70)].escape_ascii());
                 tracing::info!("{} {data} -> {reply}", words.join(" "));
@@ -158,9 +166,15 @@ impl Memcached {
                 line(self.items.get_mut(key).map(|item| item.ends = ends).map_or("NOT_FOUND", |()| "TOUCHED"))
             }
             ["flush_all"] => line(self.flush()),
+            ["flush_all", "1"] => {
+                let reply = self.flush();
+                self.wiped_in = (!self.forbids_flush).then_some(self.second);
+                line(reply)
+            }
             ["version"] => line("VERSION 1.6.38"),
             ["stats"] => line(&format!(
-                "STAT version 1.6.38\r\nSTAT cmd_flush {}\r\nSTAT curr_items {}\r\nEND",
+                "STAT version 1.6.38\r\nSTAT uptime {}\r\nSTAT cmd_flush {}\r\nSTAT curr_items {}\r\nEND",
+                self.second,
                 self.flushes,
                 self.items.len()
             )),

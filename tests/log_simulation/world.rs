@@ -209,6 +209,7 @@ impl World {
         let settings = Settings { host: self.nodes[at].is_memory_only.then(|| at.to_string()), ..settings };
         let mut writer = Writer::new(settings, self.id(at), self.random.u64(..));
         writer.set_time(self.moment(at), self.wall_millis(at) * 1000);
+        writer.set_facts(self.facts_of_cache(at));
         let worker = Worker::new(self.topology(at), protocol, self.level, self.moment(at));
         let node = &mut self.nodes[at];
         (node.worker, node.started_at, node.alarms) = (Some(worker), self.now, AlarmTimers::default());

@@ -168,3 +168,43 @@ fn replicas_that_cannot_merge_delete_their_items_without_an_operator() {
     overflow(&mut world, 0);
     assert_eq!(outcome(&mut world), "- - -");
 }
+
+#[test]
+fn the_survivor_of_two_racks_serves_without_its_items_and_no_outdated_one_returns() {
+    let mut world = cluster(&[2], DcOne);
+    overflow(&mut world, 0);
+    world.kill(1, true);
+    world.run(2000);
+    assert_eq!(ask(&mut world, 0, "delete k;"), "DELETED;");
+    inject(Fault::DatastoreEmptied, 0, &mut world);
+    inject(Fault::Start, 0, &mut world);
+    world.run(13_000);
+    assert_eq!(ask(&mut world, 0, "set other 0 0 1;1;"), "STORED;");
+    assert_eq!(outcome(&mut world), "- -");
+}
+
+#[test]
+fn a_node_that_has_restarted_without_its_log_during_a_partition_serves_and_then_keeps_no_outdated_item() {
+    let mut world = cluster(&[2], DcOne);
+    inject(Fault::Isolate, 0, &mut world);
+    world.kill(0, true);
+    world.lose_files(0, false);
+    world.start(0);
+    world.run(6000);
+    assert_eq!(ask(&mut world, 0, "get k;"), "VALUE k 0 1;9;END;");
+    assert_eq!(ask(&mut world, 1, "set k 0 0 1;1;"), "STORED;");
+    // The two sides cannot merge.
+    assert_eq!(outcome(&mut world), "- -");
+}
+
+#[test]
+fn a_flush_without_a_list_takes_about_a_second_and_spares_later_writes() {
+    let mut world = cluster(&[3], DcQuorum);
+    for at in 0..3 {
+        world.memcached(at).is_crawling = true;
+    }
+    assert_eq!(ask(&mut world, 0, "flush_all;add k 0 0 1;1;"), "");
+    world.run(1300);
+    assert_eq!(replies(&mut world, 0), "OK\r\nSTORED\r\n");
+    assert_eq!(outcome(&mut world), "1 1 1");
+}

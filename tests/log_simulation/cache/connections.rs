@@ -1,5 +1,6 @@
 //! A writer's connections to memcached. memcached has no transactions, so anything can happen between two commands.
 
+use dynomite_log::NodeFacts;
 use dynomite_log::memcached::POSITIONS;
 use dynomite_ring::ConsistencyLevel;
 
@@ -23,6 +24,12 @@ impl World {
             self.nodes[at].memcached = Some(Memcached::new(&mut self.random));
             self.start(at);
         }
+    }
+
+    /// Tells the writer of a memcached about the level of its clients, as the daemon does.
+    pub fn facts_of_cache(&self, at: usize) -> NodeFacts {
+        let needs_leader = self.nodes[at].memcached.is_some() && self.level != ConsistencyLevel::DcOne;
+        NodeFacts { needs_leader, ..NodeFacts::default() }
     }
 
     pub fn memcached(&mut self, at: usize) -> &mut Memcached {
@@ -60,7 +67,7 @@ impl World {
         }
         let unsent = listing.unsent.get_or_insert_with(|| {
             let list = memcached.list_keys(self.now);
-            match random.u8(..12) {
+            match if memcached.is_crawling { 0 } else { random.u8(..12) } {
                 0 => b"BUSY currently processing crawler request\r\n".into(),
                 1 => list[..random.usize(..list.len())].into(),
                 _ => list,

@@ -33,7 +33,7 @@
 //! | Redis | `replica::redis`, `effect::forms`, `recorder` | the effects of commands and scripts |
 //! | | the files below `batch` | transactions, also on a datastore that is full |
 //! | | `waiters`, `watches`, `census`, `cached_reads`, `key_counts` | blocking commands, WATCH, WAIT, client-side caching, INFO |
-//! | memcached | `memcached`, `replica::cache` | executes batches with meta commands; deletes in doubt |
+//! | memcached | `memcached`, `replica::cache`, `replica::cache_flush` | executes batches with meta commands; deletes in doubt |
 
 mod batch;
 mod cached_reads;

@@ -1,12 +1,13 @@
 //! The events that a writer reports for the node's metrics. They have the same meaning as without the log.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use dynomite_base::{MissedWrite, StageTimes};
+use dynomite_base::{MissedWrite, Moment, StageTimes};
 
 use crate::fault::Fault;
 use crate::message::Fitness;
-use crate::position::NodeId;
+use crate::position::{NodeId, Origin, Vector};
 use crate::view::View;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +20,8 @@ pub enum Observation {
     Stages { requests: u32, times: StageTimes },
     /// This replica has executed writes that another one cannot apply now.
     Missed { by: NodeId, writes: u32, why: MissedWrite },
+    /// Another replica has reported that it has applied writes of this one. `lag` is the sum of their ages.
+    Confirmed { by: NodeId, writes: u32, lag: Duration },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,4 +46,55 @@ pub fn missed(writes: u32, view: &View) -> impl Iterator<Item = Observation> + '
         };
         Some(Observation::Missed { by, writes, why })
     })
+}
+
+/// Writes within this time are timed together.
+const GROUP_TIME: Duration = Duration::from_millis(5);
+/// For a replica that lags further, the last group grows instead.
+const GROUPS_MAX: usize = 1024;
+
+/// The writes that this replica has executed, and that each other one has not reported as applied yet.
+#[derive(Clone, Default)]
+pub struct UnconfirmedWrites(BTreeMap<NodeId, VecDeque<WriteGroup>>);
+
+#[derive(Clone)]
+struct WriteGroup {
+    stream: Origin,
+    last_entry: u64,
+    writes: u32,
+    since: Moment,
+}
+
+impl UnconfirmedWrites {
+    pub fn add(&mut self, stream: Origin, entry: u64, writes: u32, view: &View) {
+        if writes == 0 {
+            return;
+        }
+        for member in view.others() {
+            let groups = self.0.entry(member.id).or_default();
+            let is_full = groups.len() >= GROUPS_MAX;
+            match groups.back_mut() {
+                // These writes count as missed.
+                _ if view.peers.fitness(member.id, view.now) < Fitness::Behind => groups.clear(),
+                Some(last) if is_full || view.now.since(last.since) < GROUP_TIME => {
+                    *last =
+                        WriteGroup { stream, last_entry: entry, writes: last.writes.saturating_add(writes), ..*last };
+                }
+                _ => groups.push_back(WriteGroup { stream, last_entry: entry, writes, since: view.now }),
+            }
+        }
+    }
+
+    /// Takes the report of a replica. A rolled back entry is never reported, so it counts with the next one that is.
+    pub fn confirm(&mut self, by: NodeId, applied: &Vector, now: Moment) -> Option<Observation> {
+        let groups = self.0.get_mut(&by)?;
+        let last = groups.iter().rposition(|group| applied.get(group.stream) >= group.last_entry)?;
+        let mut writes = 0_u32;
+        let mut lag = Duration::ZERO;
+        for group in groups.drain(..=last) {
+            writes = writes.saturating_add(group.writes);
+            lag += now.since(group.since) * group.writes;
+        }
+        Some(Observation::Confirmed { by, writes, lag })
+    }
 }

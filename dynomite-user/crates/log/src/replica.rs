@@ -29,7 +29,7 @@
 //! | `archive`, `replay`, `losses` | keeps files back to the datastore's last save, and applies them again; reports the writes that are lost all the same |
 //! | `witnesses` | makes sure that a shard is new |
 //! | `files`, `recovery`, `ending` | saves the state, finds the position of a datastore after a restart, and gives up the log |
-//! | `redis`, `cache` | the parts that only Redis needs, and those that only memcached needs |
+//! | `redis`, `cache`, `cache_flush` | the parts that only Redis needs, and those that only memcached needs |
 
 mod apply;
 mod archive;
@@ -37,6 +37,7 @@ mod backlog;
 mod batches;
 mod bridge;
 mod cache;
+mod cache_flush;
 mod copying;
 mod delivery;
 mod ending;
@@ -85,6 +86,7 @@ use crate::identity::{self, Identity, OwnStream, Rivals};
 use crate::loss::Loss;
 use crate::merge::Window;
 use crate::message::{Fitness, Message, Report, Trouble};
+use crate::observation::UnconfirmedWrites;
 use crate::phase::{Phase, Stop};
 use crate::position::{NodeId, Origin, Vector};
 use crate::reduced::Reduced;
@@ -112,6 +114,7 @@ pub struct Replica {
     election: Election,
     streams: streams::Streams,
     delivery: delivery::Delivery,
+    unconfirmed: UnconfirmedWrites,
     checkpoints: VecDeque<truncation::Checkpoint>,
     files: files::Files,
     archive: archive::Archive,

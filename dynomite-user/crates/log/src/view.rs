@@ -62,6 +62,8 @@ pub struct View {
     pub is_alone: bool,
     /// The datastore is a memcached that refuses `flush_all`.
     pub forbids_flush: bool,
+    /// When the writer last noticed that another client had flushed its memcached.
+    pub flushed_directly_at: Option<Moment>,
     /// This replica's share of `Limits::memory`.
     pub bytes_max: usize,
     /// The number of this node's replicas that share `Settings::keys_per_second`.

@@ -37,7 +37,10 @@ impl WriterMetrics {
     }
 
     pub fn count(&mut self, observation: Observation, find: FindPeer<'_>) {
-        if let Observation::Call { to: id, .. } | Observation::Missed { by: id, .. } = observation {
+        if let Observation::Call { to: id, .. }
+        | Observation::Missed { by: id, .. }
+        | Observation::Confirmed { by: id, .. } = observation
+        {
             self.open(id, find);
         }
         let stats = &self.stats;
@@ -57,6 +60,13 @@ impl WriterMetrics {
                 if let Some((_, counts)) = self.peers.get(&by) {
                     counts.add(PeerStat::missed_writes, writes.into());
                     counts.add_missed(why, writes.into());
+                }
+            }
+            Observation::Confirmed { by, writes, lag } => {
+                stats.add(Stat::stragglers, writes.into());
+                if let Some((_, counts)) = self.peers.get(&by) {
+                    counts.add(PeerStat::late_writes, writes.into());
+                    counts.add(PeerStat::replication_lag_micros, lag.as_micros() as u64);
                 }
             }
             Observation::Call { to, requests, took, end } => {

@@ -1,9 +1,9 @@
 //! The table of failures in docs/memcached.md.
 
 use dynomite_tests::site::{command, run};
-use dynomite_tests::{Cluster, until};
+use dynomite_tests::{Cluster, Shape, until};
 
-use super::{ask_all, check, count_with, fill, items, three_racks, until_equal};
+use super::{ask_all, at_level, check, count_with, fill, items, three_racks, until_equal};
 
 const KEYS: usize = 5000;
 
@@ -149,4 +149,40 @@ fn a_check_names_two_nodes_that_use_the_same_memcached() {
     run(&file, "admin check --wait", 0);
     until_equal(&cluster, 100);
     assert_eq!(count_with(&mut cluster.client(2), 100, "v"), 100);
+}
+
+#[test]
+fn flushing_each_memcached_in_turn_empties_the_cluster() {
+    let Some(cluster) = three_racks(1, "dc_quorum") else { return };
+    fill(&mut cluster.client(0), 100, "v");
+    until_equal(&cluster, 100);
+    for (member, mut datastore) in cluster.members.iter().zip(cluster.datastores()) {
+        check(&mut datastore, "flush_all", "OK|");
+        until("the node notices", || member.node.log().contains("must be rebuilt"));
+        // The operator's pause, in which a rebuild would end.
+        std::thread::sleep(std::time::Duration::from_secs(1));
+    }
+    cluster.until_led();
+    assert_eq!(count_with(&mut cluster.client(0), 100, "v"), 0);
+    until_equal(&cluster, 100);
+}
+
+#[test]
+fn the_survivor_of_two_racks_serves_after_a_restart() {
+    let Some(mut cluster) = Cluster::start(at_level(Shape::memcached_log(1, 2, 1), "dc_one")) else { return };
+    cluster.until_led();
+    fill(&mut cluster.client(0), 100, "old");
+    until_equal(&cluster, 100);
+    cluster.members[1].node.kill();
+    fill(&mut cluster.client(0), 100, "new");
+    cluster.members[0].node.stop();
+    cluster.members[0].node.restart();
+    let mut client = cluster.client(0);
+    until("the survivor serves", || count_with(&mut client, 1, "new") == 1);
+    check(&mut client, "delete k1", "DELETED|");
+    check(&mut client, "add lock 0 0 1|x", "STORED|");
+    cluster.members[1].node.restart();
+    until_equal(&cluster, 100);
+    cluster.until_led();
+    assert_eq!(count_with(&mut cluster.client(1), 100, "new"), 99);
 }

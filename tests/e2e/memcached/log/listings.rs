@@ -1,12 +1,14 @@
 //! memcached lists its keys in another form, late, or not at all.
 
+use dynomite_tests::cluster::{Placement, places};
 use dynomite_tests::site::run;
-use dynomite_tests::{Shape, until};
+use dynomite_tests::{Cluster, Host, Shape, until};
 
 use super::crawler::{BARE, Reply, WITH_OK, cluster_with};
 use super::{at_level, check, count_with, fill, log_of, until_equal};
 
 const KEYS: usize = 200;
+const AT_LIMIT: Reply = Reply::After("ERROR Too many open connections\r\n");
 
 fn shape(level: &str) -> Shape {
     at_level(Shape::memcached_log(1, 3, 1), level)
@@ -42,4 +44,64 @@ fn a_cluster_stays_plain_until_each_node_has_read_a_list() {
     assert_ne!(log_of(node)["ready"], 1);
     crawlers[0].set(WITH_OK);
     cluster.until_led();
+}
+
+#[test]
+fn a_flush_needs_no_list() {
+    let Some((cluster, crawlers)) = cluster_with(shape("dc_quorum"), [BARE; 3]) else { return };
+    cluster.until_led();
+    let mut client = cluster.client(0);
+    for reply in [Reply::Never, AT_LIMIT] {
+        for crawler in &crawlers {
+            crawler.set(reply);
+        }
+        fill(&mut client, KEYS, "old");
+        until_equal(&cluster, KEYS);
+        check(&mut client, "flush_all noreply|set k1 1 0 3|new", "STORED|");
+        assert_eq!(count_with(&mut client, KEYS, "old"), 0);
+        until_equal(&cluster, KEYS);
+        assert_eq!(count_with(&mut client, KEYS, "new"), 1);
+    }
+    assert!(cluster.members.iter().all(|member| !member.node.log().contains("must be rebuilt")));
+}
+
+#[test]
+fn a_leader_that_can_neither_flush_nor_list_hands_over_and_recovers() {
+    let Some((mut cluster, crawlers)) = cluster_with(shape("dc_one"), [BARE; 3]) else { return };
+    fill(&mut cluster.client(0), KEYS, "old");
+    let stuck = cluster.until_led();
+    cluster.members[stuck].datastore.as_mut().unwrap().restart_with(&["-F"]);
+    until_equal(&cluster, KEYS);
+    cluster.until_led();
+    crawlers[stuck].set(AT_LIMIT);
+    let mut client = cluster.client((stuck + 1) % 3);
+    check(&mut client, "flush_all", "OK|");
+    let node = &cluster.members[stuck].node;
+    until("the node is not ready", || node.get("/readyz").contains("a flush waits"));
+    until("another node leads", || log_of(node)["leader"] != node.peer_address().to_string());
+    check(&mut node.client(), "add k1 1 0 3|new", "STORED|");
+    assert_eq!(count_with(&mut node.client(), KEYS, "old"), 0);
+    crawlers[stuck].set(WITH_OK);
+    until_equal(&cluster, KEYS);
+    cluster.until_led();
+}
+
+#[test]
+fn a_flush_empties_a_large_memcached_with_several_shards() {
+    let mut places = places(&shape("dc_quorum"));
+    places.push(Placement { host: Host::fresh(), token: 1 << 31, ..places[2] });
+    let Some(cluster) = Cluster::start_at(shape("dc_quorum"), places, None) else { return };
+    cluster.until_led();
+    let mut client = cluster.client(0);
+    let mut datastores = cluster.datastores();
+    fill(&mut client, KEYS, "old");
+    fill(&mut datastores[0], 21_000, "old");
+    check(&mut client, "flush_all", "OK|");
+    assert_eq!(count_with(&mut client, KEYS, "old"), 0);
+    until("the items are gone", || count_with(&mut datastores[0], 21_000, "old") == 0);
+    until("the replica takes writes again", || {
+        fill(&mut client, 20, "new");
+        count_with(&mut datastores[0], 20, "new") == 20
+    });
+    assert!(cluster.members.iter().all(|member| !member.node.log().contains("must be rebuilt")));
 }

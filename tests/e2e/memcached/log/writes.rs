@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use dynomite_tests::{Client, Cluster, Random, Shape, random, until};
 
-use super::{at_level, check, count_with, fill, three_racks, until_equal};
+use super::{ask_all, at_level, check, count_with, fill, three_racks, until_equal};
 use crate::memcached::races::{KEYS, race};
 
 fn token(client: &mut Client, key: &str) -> String {
@@ -152,5 +152,62 @@ fn no_item_survives_a_flush() {
         check(&mut client, "flush_all", "OK|");
         assert_eq!(count_with(&mut client, 200, "v"), 0);
         until_equal(&cluster, 200);
+    }
+}
+
+#[test]
+fn a_conditional_write_that_is_too_large_keeps_the_item() {
+    let Some(cluster) = three_racks(1, "dc_quorum") else { return };
+    let mut client = cluster.client(cluster.until_led());
+    fill(&mut client, 1, "v");
+    // The largest values that fit into a megabyte with this key.
+    for (flags, largest) in [(0, 1_048_515), (7, 1_048_511)] {
+        let request = |verb, len| format!("{verb} k0 {flags} 0 {len}|{}", "x".repeat(len));
+        check(&mut client, &request("add", largest), "NOT_STORED|");
+        for (verb, len) in [("add", largest + 1), ("replace", 1_048_570), ("append", largest + 1)] {
+            check(&mut client, &request(verb, len), "SERVER_ERROR object too large for cache|");
+            assert_eq!(count_with(&mut client, 1, "v"), 1, "{verb} of {len} bytes");
+        }
+    }
+}
+
+#[test]
+fn a_conditional_write_without_room_keeps_the_item() {
+    let shape = Shape::memcached_log(1, 2, 1).datastore_options(&["-M", "-m", "4"]);
+    let Some(cluster) = Cluster::start(at_level(shape, "dc_quorum")) else { return };
+    let mut client = cluster.client(cluster.until_led());
+    fill(&mut client, 1, "v");
+    let before = client.memcache("gets k0");
+    let large = format!("0 0 100000\r\n{}", "x".repeat(100_000));
+    for mut datastore in cluster.datastores() {
+        assert!((0..100).any(|key| datastore.memcache(&format!("set filler{key} {large}")).contains("out of memory")));
+    }
+    let replies = ask_all(&mut client, [format!("add k0 {large}"), "gets k0".to_owned()].into_iter());
+    assert_eq!(replies, ["SERVER_ERROR out of memory storing object\r\n", &before]);
+    until_equal(&cluster, 1);
+}
+
+#[test]
+fn the_position_occupies_few_slab_classes() {
+    let Some(cluster) = three_racks(1, "dc_one") else { return };
+    let mut client = cluster.client(0);
+    for count in [1, 2, 3, 5, 8, 12, 20, 30, 50, 80, 120, 200] {
+        ask_all(&mut client, (0..count).map(|key| format!("delete {key:0200}")));
+    }
+    let slabs = cluster.datastores()[0].memcache("stats slabs");
+    // The smallest items have a class, too.
+    assert!(slabs.matches(":total_pages ").count() <= 4, "{slabs}");
+}
+
+#[test]
+fn the_metrics_count_late_writes_and_their_lag() {
+    let Some(cluster) = three_racks(1, "dc_one") else { return };
+    let mut client = cluster.client(0);
+    for name in ["peers_late_writes_total", "peers_replication_lag_seconds_total", "replication_events_total"] {
+        until(name, || {
+            fill(&mut client, 10, "v");
+            let metrics = cluster.members[0].node.get("/metrics");
+            metrics.lines().any(|line| line.starts_with(&format!("dynomite_{name}{{")) && !line.ends_with(" 0"))
+        });
     }
 }

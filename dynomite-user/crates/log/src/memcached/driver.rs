@@ -15,7 +15,7 @@ use super::round::{Connection, MarkerLoss, Round};
 use super::server::{SERVER_QUESTIONS, Server};
 use crate::view::View;
 
-/// A scan asks for its list again and again. An otherwise idle connection rests so long between those rounds.
+/// A scan polls for its list, and a wipe for the clock. An otherwise idle connection rests so long between those rounds.
 const REST: Duration = Duration::from_millis(1);
 
 /// See `Connection::may_be_flushing`.
@@ -53,6 +53,8 @@ pub struct Received {
 pub enum End {
     /// The log must read its positions again.
     Reconnect,
+    /// The same, because another client has flushed memcached.
+    Flushed,
     /// This memcached cannot have the log, for this reason.
     Refusal(String),
 }
@@ -137,13 +139,18 @@ impl Driver {
             self.other_writer.on_overwritten(view.now);
         }
         let (has_lost_markers, has_work) = (round.marker_loss.is_some(), round.has_work);
-        let (batches, awaits_list) = round.finish(&mut self.lists, view.now);
+        let end = round.marker_loss.map(|loss| match loss {
+            // Soon after another loss, missing markers count as flushed without any evidence of a flush.
+            MarkerLoss::Flushed if !connection.may_be_flushing => End::Flushed,
+            MarkerLoss::Flushed | MarkerLoss::Replaced => End::Reconnect,
+        });
+        let (batches, polls) = round.finish(&mut self.lists, view.now);
         if has_lost_markers && !connection.may_be_flushing {
             self.flushes_until = view.now + FLUSH_TIME;
         }
-        if awaits_list && !has_work {
+        if polls && !has_work {
             self.rests_until = view.now + REST;
         }
-        (used == inbox.len()).then_some(Received { used, batches, end: has_lost_markers.then_some(End::Reconnect) })
+        (used == inbox.len()).then_some(Received { used, batches, end })
     }
 }

@@ -9,6 +9,10 @@ use crate::batch::Frames;
 
 /// The command whose argument has the requests of a call. Its reply has two bulk strings: their replies, and their effects.
 pub const CALL: &[u8] = b"CALL";
+/// The command that deletes all items, including those that are written before `CLOCK` has changed.
+pub const WIPE: &[u8] = b"WIPE";
+/// The command whose reply is the second on memcached's own clock.
+pub const CLOCK: &[u8] = b"CLOCK";
 
 pub enum Operation<'a> {
     Call(&'a [u8]),
@@ -22,6 +26,8 @@ pub enum Operation<'a> {
     Delete(Arguments<'a>),
     SetDeadline(&'a [u8], Option<u64>),
     Flush,
+    Wipe,
+    Clock,
     /// The log keeps the time of a delayed flush where it keeps the functions of Redis, since that belongs to no key either.
     FlushAt(u64),
     ReadFlushTime,
@@ -77,6 +83,8 @@ impl<'a> Iterator for Operations<'a> {
             b"UNLINK" => Operation::Delete(arguments),
             b"PEXPIREAT" | b"PERSIST" => Operation::SetDeadline(key, unsigned(word(0))),
             b"FLUSHDB" => Operation::Flush,
+            WIPE => Operation::Wipe,
+            CLOCK => Operation::Clock,
             b"FUNCTION" if key == b"DUMP" => Operation::ReadFlushTime,
             b"FUNCTION" if key == b"RESTORE" => match word(0).try_into() {
                 Ok(time) => Operation::FlushAt(u64::from_le_bytes(time)),

@@ -15,6 +15,8 @@ pub const POSITIONS: &str = "dyn_o_mite:log:positions";
 const FORMAT: u8 = 1;
 /// A longer list of written keys is stored only by the round that writes them. The second size fits into any item.
 const WRITTEN_BYTES_MAX: [usize; 2] = [1 << 10, 128 << 10];
+/// The item is padded with zeros to one of these sizes. memcached reserves a megabyte for each slab class that was ever used.
+const PADDED_BYTES: [usize; 4] = [1 << 10, 12 << 10, 144 << 10, 480 << 10];
 /// Each shard logs a delayed flush by the clock of its own leader. Times that differ by less stand for one flush.
 const SAME_FLUSH_MILLIS: u64 = 2000;
 
@@ -32,7 +34,7 @@ pub struct Positions {
 pub fn first_positions([field, marker]: [Vec<u8>; 2]) -> Vec<u8> {
     let (mut positions, mut command) = (Positions::default(), Vec::new());
     positions.set(&field, &marker);
-    positions.write(1, &mut command);
+    positions.write(1, u64::MAX, &mut command);
     command
 }
 
@@ -86,10 +88,15 @@ impl Positions {
     }
 
     /// Appends the command that stores the item with this token, unless anything else has changed or removed it.
-    pub fn write(&mut self, token: u64, out: &mut Vec<u8>) {
+    pub fn write(&mut self, token: u64, item_bytes_max: u64, out: &mut Vec<u8>) {
         self.shorten_lists(WRITTEN_BYTES_MAX[1]);
-        let mut data = Vec::with_capacity(512);
+        let mut data = Vec::with_capacity(PADDED_BYTES[0]);
         write_value(&(FORMAT, &self.fields, self.flush_at), &mut data);
+        if let Some(size) = PADDED_BYTES.into_iter().find(|size| *size >= data.len())
+            && (size as u64) < item_bytes_max
+        {
+            data.resize(size, 0);
+        }
         let condition = self.token.map_or_else(|| "ME".to_owned(), |last| format!("C{last}"));
         let line = format!("ms {POSITIONS} {} {condition} E{token}\r\n", data.len());
         [line.as_bytes(), &data, b"\r\n"].iter().for_each(|part| out.extend_from_slice(part));
@@ -104,7 +111,9 @@ mod tests {
     #[test]
     fn the_item_has_a_fixed_format() {
         let command = first_positions([b"0-9".to_vec(), b"m".to_vec()]);
-        assert_eq!(command, b"ms dyn_o_mite:log:positions 9 ME E1\r\n\x01\x01\x030-9\x01m\0\r\n");
+        let padded = [&b"\x01\x01\x030-9\x01m\0"[..], &[0; 1015], b"\r\n"].concat();
+        assert_eq!(command, [b"ms dyn_o_mite:log:positions 1024 ME E1\r\n", &padded[..]].concat());
+        assert_eq!(Positions::of(&[b"VA 1024 c1\r\n", &padded[..]].concat()).fields().len(), 1);
         let read = Positions::of(b"VA 9 c1\r\n\x01\x01\x030-9\x01m\0\r\n");
         assert_eq!((read.token, &read.fields()[&b"0-9"[..]][..]), (Some(1), &b"m"[..]));
         assert!(Positions::of(b"VA 1 c1\r\n\x02\r\n").fields().is_empty());

@@ -20,6 +20,8 @@ const TOO_LARGE: &[u8] = b"SERVER_ERROR object too large for cache\r\n";
 const MANY_FLAGS: &[u8] = b"CLIENT_ERROR options flags too long\r\n";
 /// With more words and the token, memcached would take the data of `ms` for commands.
 const WORDS_MAX: u32 = 18;
+/// The size of an item without its key, its flags and its data: the header, the cas token, and three terminating bytes.
+const ITEM_OVERHEAD: usize = 48 + 8 + 3;
 
 /// The facts that a request's command depends on.
 #[derive(Clone, Copy)]
@@ -108,6 +110,11 @@ pub fn uses_token(request: &Request<'_>) -> bool {
 /// Returns true if the leader executes a request at `dc_one`, too. A token is read where it will be compared.
 pub fn needs_leader(request: &Request<'_>) -> bool {
     uses_token(request) || is_conditional(request)
+}
+
+/// Returns true for a classic write that keeps the old item when it fails. The `ms` that stands for it deletes that item.
+pub fn must_keep_item(request: &Request<'_>) -> bool {
+    matches!(request.command.verb.0, verbs::ADD | verbs::REPLACE | verbs::CAS | verbs::APPEND | verbs::PREPEND)
 }
 
 /// Returns true for `flush_all` without a delay.
@@ -258,12 +265,12 @@ fn plan_store(
     out: &mut Vec<u8>,
 ) -> Result<Change, &'static [u8]> {
     let (verb, mut words) = (request.command.verb.0, request.arguments().skip(1));
-    // `ms` would also delete the item, as only `set` does.
-    if verb != verbs::SET && data.len() as u64 >= setting.item_bytes_max {
-        return Err(TOO_LARGE);
-    }
     let [key, flags, time, _, compared] = [(); 5].map(|()| words.next().unwrap_or_default());
     let (flags, seconds) = (unsigned(flags).unwrap_or(0) as u32, seconds_of(time));
+    let item_bytes = ITEM_OVERHEAD + key.len() + data.len() + if flags == 0 { 0 } else { size_of_val(&flags) };
+    if item_bytes as u64 > setting.item_bytes_max && must_keep_item(request) {
+        return Err(TOO_LARGE);
+    }
     out.extend_from_slice(b"ms ");
     out.extend_from_slice(key);
     push_number(" ", data.len() as u64, out);

@@ -18,7 +18,7 @@ use dynomite_protocol::resp::encode;
 use super::item::{self, Item, Tokens, expiry_of, is_client_key, is_text_key, write_meta};
 use super::operation::{Operation, Operations};
 use super::positions::{POSITIONS, Positions};
-use super::requests::{Sent, Setting, uses_token};
+use super::requests::{Sent, Setting, must_keep_item, uses_token};
 use super::server::{SERVER_QUESTIONS, Server};
 use crate::batch::each_request;
 
@@ -66,6 +66,9 @@ enum Awaited {
     },
     Exists(usize),
     Count(usize),
+    Clock(usize),
+    /// The item before the next request, which may delete it by failing.
+    Backup(Bytes),
     Request(usize, Sent),
     /// The request has this reply, and no command.
     Refusal(usize, &'static [u8]),
@@ -106,6 +109,9 @@ pub struct Round {
     /// The round has sent a flush itself.
     has_flushed: bool,
     counts_flushes: bool,
+    reads_clock: bool,
+    /// The reply of `Awaited::Backup`, until that of its request.
+    backup: Option<Vec<u8>>,
     pub marker_loss: Option<MarkerLoss>,
     /// The round has calls or writes.
     pub has_work: bool,
@@ -162,9 +168,14 @@ impl Round {
             }
             round.slots.push(Slot::EndOfBatch);
         }
-        round.has_work = !round.calls.is_empty() || !round.next.awaited.is_empty();
+        round.has_work =
+            !round.calls.is_empty() || round.next.awaited.iter().any(|one| !matches!(one, Awaited::Clock(_)));
         if connection.positions.is_changed() {
-            connection.positions.write(tokens.next(now), round.next.add(Awaited::Positions));
+            connection.positions.write(
+                tokens.next(now),
+                connection.server.item_bytes_max,
+                round.next.add(Awaited::Positions),
+            );
         } else if connection.positions.token.is_some() {
             // Unlike `mg`, this command counts as no hit.
             write_meta("me", POSITIONS.as_bytes(), "", round.next.add(Awaited::Positions));
@@ -175,13 +186,27 @@ impl Round {
     }
 
     /// Adds the commands of the calls. `ma` may store a wrong token, so a request that uses that token waits for its correction.
+    /// Any request waits for an item that may have to be restored.
     fn plan_calls(&mut self, connection: &Connection, (tokens, now): (&mut Tokens, u64)) {
         let (mut counted, mut rest) = (BTreeSet::<Bytes>::new(), None);
+        let mut backed_up = BTreeSet::<Bytes>::new();
         while let Some((slot, frames)) = self.calls.pop_front() {
             each_request(&frames, |request| {
-                if rest.is_some() || uses_token(request) && request.keys().any(|key| counted.contains(key)) {
+                let awaits_restore = !backed_up.is_empty() && request.keys().any(|key| backed_up.contains(key));
+                if rest.is_some()
+                    || awaits_restore
+                    || uses_token(request) && request.keys().any(|key| counted.contains(key))
+                {
                     rest.get_or_insert_with(|| frames.slice(request.frame.as_ptr().addr() - frames.as_ptr().addr()..));
                     return;
+                }
+                // A memcached that does not evict refuses writes whenever it is full.
+                if !connection.server.evicts
+                    && must_keep_item(request)
+                    && let Some(key) = request.key.filter(|key| is_client_key(key))
+                {
+                    backed_up.insert(frames.slice_ref(key));
+                    item::write_fetch(key, self.next.add(Awaited::Backup(frames.slice_ref(key))));
                 }
                 let setting =
                     Setting { token: tokens.next(now), now, item_bytes_max: connection.server.item_bytes_max };
@@ -215,6 +240,11 @@ impl Round {
                 valid(key).into_iter().for_each(|key| next.touch(slot, &key, deadline, now));
             }
             Operation::Flush => next.add(Awaited::Flush(slot)).extend(b"flush_all\r\n"),
+            Operation::Wipe => next.add(Awaited::Flush(slot)).extend(b"flush_all 1\r\n"),
+            Operation::Clock => {
+                self.reads_clock = true;
+                next.add(Awaited::Clock(slot)).extend(SERVER_QUESTIONS[0]);
+            }
             Operation::FlushAt(at) => {
                 let command = positions.schedule_flush(at, now).map(|time| format!("flush_all {time}\r\n"));
                 command.into_iter().for_each(|command| next.add(Awaited::Flush(slot)).extend(command.bytes()));

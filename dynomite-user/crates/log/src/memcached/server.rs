@@ -25,6 +25,7 @@ pub struct Server {
     pub evicts: bool,
     /// The second since 1970 in which the process has started.
     pub started_at: u64,
+    pub(crate) uptime_secs: u64,
     pub(crate) flushes: u64,
     pub(crate) forbids_flush: bool,
     pub(crate) item_bytes_max: u64,
@@ -54,6 +55,7 @@ impl Server {
             bytes: ["bytes", "limit_maxbytes"].map(number),
             evicts: stat(settings, "evictions") != Some(b"off"),
             started_at: number("time").saturating_sub(number("uptime")),
+            uptime_secs: number("uptime"),
             flushes: number("cmd_flush"),
             forbids_flush: is_off("flush_enabled"),
             item_bytes_max: stat(settings, "item_size_max").and_then(unsigned).unwrap_or(u64::MAX),

@@ -332,6 +332,7 @@ impl Replica {
         cx.counts.entries_made += 1;
         let writes = if effects.is_empty() { 0 } else { flight.requests[1] };
         cx.out.observations.extend(observation::missed(writes, &cx.view));
+        self.unconfirmed.add(stream, number, writes, cx);
         self.check_own_sources(flight, &effects, cx);
         if self.wants_keys() {
             Effects::of(&effects).for_each(|effect| self.dirty.on_replacement(&effect, &mut cx.out.records));

@@ -1,6 +1,8 @@
 //! The part of a replica that is only for memcached: its calls, and the rule that a cache deletes in doubt. A Redis keeps the
 //! best value that is left, which for a cache could be older than an acknowledged write.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::encode;
@@ -15,7 +17,25 @@ use crate::context::Context;
 use crate::effect::{FUNCTIONS, write_flush};
 use crate::entry::Entry;
 use crate::memcached::{CALL, is_flush_now};
+use crate::message::Content;
+use crate::position::NodeId;
 use crate::rules::Rule;
+use crate::view::View;
+
+/// A rebuild waits so long after a direct flush. The longer time applies once a second replica is incomplete.
+const REFILL_DELAY: Duration = Duration::from_secs(5);
+const LONG_REFILL_DELAY: Duration = Duration::from_secs(7);
+/// See `Replica::wait_for_absent`. The longer time applies if the replica must then delete the shard's items.
+const ABSENCE_TIMEOUT: Duration = Duration::from_secs(3);
+const LONG_ABSENCE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns true while the other replicas may be about to be flushed directly, as this one was. A rebuild would undo that.
+pub fn expects_direct_flushes(view: &View) -> bool {
+    view.flushed_directly_at.is_some_and(|at| {
+        let has_second = view.reachable().any(|(_, report)| matches!(report.content, Content::Partial { .. }));
+        view.now.since(at) < if has_second { LONG_REFILL_DELAY } else { REFILL_DELAY }
+    })
+}
 
 /// Adds a call as one command, and declares the keys that it may write.
 pub fn plan_call(job: Job, flight: &mut Flight) -> Running {
@@ -50,6 +70,29 @@ pub fn complete_calls(flight: &Flight, replies: &mut Frames<'_>, effects: &mut V
 }
 
 impl Replica {
+    /// Returns how long an incomplete replica waits for these absent ones before it becomes the source. `None`: until they return.
+    ///
+    /// A cache at `dc_one` must serve without them, unless they are the majority or the shard is moving.
+    pub(super) fn wait_for_absent(&self, absent: &[NodeId], view: &View) -> Option<Duration> {
+        let may_go_on = view.settings.has_memcached()
+            && !view.facts.needs_leader
+            && 2 * absent.len() <= view.members.replicas().count()
+            && view.members.replicas().all(|member| member.is_owner)
+            && absent.iter().all(|id| !view.peers.is_reachable(*id, view.now));
+        may_go_on.then(|| if self.has_only_lost_log() { ABSENCE_TIMEOUT } else { LONG_ABSENCE_TIMEOUT })
+    }
+
+    /// Returns true if the previous process has served the datastore as it is, and has left no files.
+    pub(super) fn has_only_lost_log(&self) -> bool {
+        self.identity.is_unused()
+            && self.phase.claim().is_some_and(|marker| {
+                marker.is_whole
+                    && marker.reached() == marker.applied
+                    && marker.applied.includes(self.store.floor())
+                    && marker.author.is_none_or(|author| !author.has_wrong_keys)
+            })
+    }
+
     /// No replica was complete, so this one may have items that later writes have replaced. Call it when it has become the source.
     pub(super) fn flush_in_doubt(&mut self, cx: &mut Context) {
         if !Rule::CacheDoubt.holds() {

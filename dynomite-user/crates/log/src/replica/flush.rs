@@ -12,6 +12,7 @@ use dynomite_protocol::resp::encode;
 use dynomite_protocol::{Database, Protocol, Request};
 
 use super::Replica;
+use super::cache_flush::CacheFlush;
 use super::execute::written_keys;
 use super::flight::Flight;
 use super::job::Job;
@@ -33,9 +34,6 @@ const KEYS_MAX: usize = 1000;
 /// All requests wait for a flush, so its steps are as long as a datastore takes a few milliseconds for.
 const STEP: &[u8] = b"5000";
 
-/// So many items of memcached are deleted one by one in a fraction of a second.
-const ITEMS_MAX: i64 = 20_000;
-
 #[derive(Clone)]
 pub struct Listing {
     /// The entry with the flush. `None`: a call waits for the list.
@@ -47,18 +45,15 @@ pub struct Listing {
     keys: Vec<Bytes>,
     /// The list leaves out the keys that later effects have computed.
     spared: BTreeSet<Bytes>,
-    shortcut: Option<Shortcut>,
-}
-
-/// The steps with which memcached's own flush leaves only a few items to the list.
-#[derive(Clone, Copy)]
-enum Shortcut {
-    /// That flush also deletes the items of other shards, so it is used only if deleting them one by one would be an outage.
-    Count,
-    Flush,
+    /// `None` with Redis.
+    cache: Option<CacheFlush>,
 }
 
 impl Listing {
+    pub fn is_stalled(&self) -> bool {
+        self.cache.as_ref().is_some_and(CacheFlush::is_stalled)
+    }
+
     /// Leaves out the keys of other shards.
     pub fn retain(&mut self, view: &View) {
         self.keys.retain(|key| view.holds(key));
@@ -130,7 +125,7 @@ impl Replica {
         let is_ready = flight.listed.is_some() && flight.scripts.is_none();
         if !is_ready {
             let (doomed, keys, spared) = Default::default();
-            self.listing = Some(Listing { entry: None, doomed, cursor: Some(START), keys, spared, shortcut: None });
+            self.listing = Some(Listing { entry: None, doomed, cursor: Some(START), keys, spared, cache: None });
         }
         is_ready
     }
@@ -147,18 +142,15 @@ impl Replica {
         let databases = flushes().filter(counts).map(|flush| flush.database);
         let doomed: Vec<_> =
             databases.filter(|one| !self.is_flushed_later(entry, *one) && !self.doubts_flush(entry)).collect();
+        if view.settings.has_memcached() && doomed.is_empty() && !self.doubts_flush(entry) {
+            // A later flush was applied first, so this one deletes nothing.
+            return false;
+        }
         let spared = self.derived_after(entry, &self.reached(&flight.applied), |_| true, view);
         let deletes_all = !doomed.is_empty() && self.dropped_unseen_by(entry) == Dropped::Nothing;
-        let first = if view.is_alone { Shortcut::Flush } else { Shortcut::Count };
-        let shortcut = (view.settings.has_memcached() && !view.forbids_flush && deletes_all).then_some(first);
-        self.listing = Some(Listing {
-            entry: Some(entry.clone()),
-            doomed,
-            cursor: Some(START),
-            keys: Vec::new(),
-            spared,
-            shortcut,
-        });
+        let cache = view.settings.has_memcached().then(|| CacheFlush::new(deletes_all, view));
+        self.listing =
+            Some(Listing { entry: Some(entry.clone()), doomed, cursor: Some(START), keys: Vec::new(), spared, cache });
         true
     }
 
@@ -263,26 +255,27 @@ impl Replica {
 
     /// Adds the next step of the list, if the batch writes nothing behind its readings.
     pub(super) fn plan_listing(&mut self, flight: &mut Flight, view: &View) {
-        let Some(Listing { cursor: Some(cursor), shortcut, .. }) = &mut self.listing else { return };
-        if flight.jobs.is_empty() && flight.imaged.is_empty() {
-            match shortcut.take() {
-                Some(Shortcut::Count) => {
-                    flight.batch.push_words(&[b"DBSIZE"]);
-                    return flight.readings.push(Reading::DoomedItems);
-                }
-                Some(Shortcut::Flush) => {
-                    flight.batch.push_words(&[b"FLUSHDB"]);
-                    flight.readings.push(Reading::Ignored);
-                }
-                None => {}
-            }
+        let Some(Listing { cursor: Some(cursor), cache, .. }) = &mut self.listing else { return };
+        if !flight.jobs.is_empty() || !flight.imaged.is_empty() {
+            return;
+        }
+        if let Some(cache) = cache {
+            cache.plan(flight);
+        }
+        if cache.as_ref().is_none_or(CacheFlush::needs_list) {
             let scan = Scan::push(cursor, STEP, view.settings.databases, &mut flight.batch);
             flight.readings.push(Reading::Listing(scan));
         }
     }
 
-    pub(super) fn on_items_counted(&mut self, items: Option<i64>) {
-        self.listing.iter_mut().for_each(|one| one.shortcut = (items > Some(ITEMS_MAX)).then_some(Shortcut::Flush));
+    pub(super) fn on_cache_flush_reply(&mut self, number: Option<i64>) {
+        let (Some(Listing { cache: Some(cache), cursor, .. }), Some(number)) = (&mut self.listing, number) else {
+            return;
+        };
+        cache.on_reply(number);
+        if cache.is_done() {
+            *cursor = None;
+        }
     }
 
     /// Deletes the listed keys, as soon as they fill a command.
@@ -298,6 +291,12 @@ impl Replica {
     /// `None`: the datastore has refused the step.
     pub(super) fn on_listed_keys(&mut self, step: Option<(Bytes, Vec<Bytes>)>, view: &View) {
         let (Some(listing), Some((cursor, mut keys))) = (&mut self.listing, step) else { return };
+        if keys.is_empty()
+            && cursor != START
+            && let Some(cache) = &mut listing.cache
+        {
+            cache.on_list_missing(view);
+        }
         let is_flushed = |key: &Bytes| {
             let database = Database::of_name(key).0;
             let flushes = |entry: &Arc<Entry>| {

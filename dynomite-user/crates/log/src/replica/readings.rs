@@ -46,7 +46,7 @@ pub enum Reading {
     OwnKeys(Scan),
     DoomedKeys(Scan),
     Listing(Scan),
-    DoomedItems,
+    CacheFlush,
     Touched(BTreeSet<Bytes>),
     Policy,
     Libraries,
@@ -177,7 +177,7 @@ impl Replica {
                 }
             }
             Reading::Listing(scan) => self.on_listed_keys(scan.read(replies), cx),
-            Reading::DoomedItems => self.on_items_counted(integer(replies.take_one())),
+            Reading::CacheFlush => self.on_cache_flush_reply(integer(replies.take_one())),
             Reading::Touched(keys) => self.on_touched(keys, replies, cx),
             Reading::Policy => self.eviction.read_policy(replies.take_one(), &mut cx.view),
             Reading::Libraries => self.libraries.on_list(replies.take_one(), &cx.recorder),

@@ -80,6 +80,7 @@ impl Replica {
             election: Election::new(origin, voted, base),
             streams: Default::default(),
             delivery: Delivery::recover(delivered),
+            unconfirmed: Default::default(),
             checkpoints: Default::default(),
             files: Default::default(),
             archive: Archive::recover(recovered.files),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Replica;
+use super::flush::Listing;
 use super::reduction::room_for_keys;
 use crate::entry::Entry;
 use crate::fault::Fault;
@@ -59,6 +60,8 @@ impl Replica {
             Some(("this host's clock differs from those of the other replicas", Fitness::Unable))
         } else if let Some(why) = self.audit.obstacle(self.is_apart()) {
             Some((why, Fitness::Unable))
+        } else if self.listing.as_ref().is_some_and(Listing::is_stalled) {
+            Some(("a flush waits for memcached to list its keys, because it forbids flush_all (-F)", Fitness::Unable))
         } else if self.dirty.has_tainted() {
             Some(("keys are being copied from another replica", Fitness::Behind))
         } else {

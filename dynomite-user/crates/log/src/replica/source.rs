@@ -1,13 +1,15 @@
 //! Finds the source for a datastore that needs keys, by the rule of `identity`. The datastore itself may turn out to be the source.
 //!
 //! If no replica is complete, the replicas wait until all are up. The one with the most entries, or else with the most keys, then
-//! becomes the source. A history that includes all others has the most entries.
+//! becomes the source. A history that includes all others has the most entries. A cache at `dc_one` waits only for a
+//! while.
 
 use std::time::Duration;
 
 use dynomite_base::Moment;
 
 use super::Replica;
+use super::cache::expects_direct_flushes;
 use super::witnesses::unheard_neighbours;
 use crate::context::Context;
 use crate::entry::Term;
@@ -141,7 +143,7 @@ impl Replica {
             Verdict::Diverged(history) => return self.set_aside(history, cx),
         };
         self.go_on_seeking(false, cx);
-        if cx.members.is_owner(cx.id) {
+        if cx.members.is_owner(cx.id) && !expects_direct_flushes(cx) {
             self.identity.keep_plain_keys(self.may_have_plain_keys(cx));
             self.begin_rebuild(source, applied, unlogged, cx);
         }
@@ -292,8 +294,10 @@ impl Replica {
             false => cx.peers.report(id, cx.now).and_then(|report| score(report.content)),
         };
         let scores: Vec<_> = cx.members.replicas().map(|member| (score_of(member.id), member.id)).collect();
-        let is_new =
-            self.store.floor().is_empty() && scores.iter().all(|(score, _)| score.is_none_or(|score| score == (0, 0)));
+        // A new cluster applies its whole log, which would undo a direct flush.
+        let is_new = !expects_direct_flushes(cx)
+            && self.store.floor().is_empty()
+            && scores.iter().all(|(score, _)| score.is_none_or(|score| score == (0, 0)));
         let is_first_heard = scores.iter().find(|(score, _)| score.is_some()).is_some_and(|(_, id)| *id == cx.id);
         // A node that is not heard counts as new after a while, unless it is known to have had the log.
         let is_old = |id: &NodeId| cx.peers.knows_absent_neighbour(*id) || *id == cx.id && cx.misses_neighbour;
@@ -303,19 +307,27 @@ impl Replica {
             cx.now.since(self.phase.survey().since) >= cx.settings.alone_time && !is_patient && cx.is_willing;
         // If all racks have new owners, the previous owner in this rack is the one that has the keys.
         let is_witnessed = has_waited || unheard_neighbours(cx).next().is_none();
-        let is_source = match scores.iter().all(|(score, _)| score.is_some()) {
-            true => {
-                is_witnessed && scores.iter().rev().max_by_key(|(score, _)| *score).is_some_and(|(_, id)| *id == cx.id)
-            }
-            false => is_new && is_first_heard && self.store.logged().is_empty() && has_waited,
+        let unheard: Vec<NodeId> = scores.iter().filter(|(score, _)| score.is_none()).map(|(_, id)| *id).collect();
+        let is_best = scores.iter().rev().max_by_key(|(score, _)| *score).is_some_and(|(_, id)| *id == cx.id);
+        let wait = if unheard.is_empty() {
+            (is_best && is_witnessed).then_some(if is_new || scores.len() == 1 { Duration::ZERO } else { BEST_TIME })
+        } else if is_new && self.store.logged().is_empty() {
+            (is_first_heard && has_waited).then_some(Duration::ZERO)
+        } else if is_best && cx.is_willing {
+            self.wait_for_absent(&unheard, cx)
+        } else {
+            None
         };
-        let unheard = scores.iter().filter(|(score, _)| score.is_none()).map(|(_, id)| *id).collect();
-        let wait = if is_new || scores.len() == 1 { Duration::ZERO } else { BEST_TIME };
-        if !is_source || self.go_on_as_best(best_since, cx) < wait || self.is_busy() {
+        let Some(wait) = wait else { return };
+        if self.go_on_as_best(best_since, cx) < wait || self.is_busy() {
             return;
         }
         let has_history = self.phase.survey().marker.is_some()
             || cx.reachable().map(|(_, one)| &one.logged).chain([self.store.logged()]).any(|logged| !logged.is_empty());
+        if !is_new && !unheard.is_empty() && self.has_only_lost_log() {
+            tracing::warn!("no complete replica is reachable, so this node goes on with the items of its memcached");
+            return self.become_source(Vector::default(), unheard, cx);
+        }
         if cx.settings.has_memcached() && !is_new && has_history {
             tracing::warn!("no replica is complete, so the items of a shard are deleted, because they may be outdated");
             self.forget_stale_keys();

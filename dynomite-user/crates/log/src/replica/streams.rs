@@ -250,6 +250,7 @@ impl Replica {
         if report.content != Content::Unknown {
             self.identity.on_heard(from);
             self.delivery.on_report(from, report, &mut cx.out.records);
+            cx.out.observations.extend(self.unconfirmed.confirm(from, &report.applied, cx.view.now));
         }
         if self.stream.is_inherited() {
             self.check_own_stream(&report.logged.clone(), cx);

@@ -23,6 +23,10 @@ impl Writer {
         if self.cx.forbids_flush != forbids_flush {
             self.set_all(|view| view.forbids_flush = forbids_flush);
         }
+        if matches!(end, Some(End::Flushed)) {
+            let now = self.cx.now;
+            self.set_all(|view| view.flushed_directly_at = Some(now));
+        }
         batches.iter().for_each(|replies| _ = self.on_batch_replies(replies));
         if let Some(End::Refusal(why)) = &end {
             let error = format!("-{why}");

@@ -19,7 +19,7 @@ impl Awaited {
         match self {
             Awaited::Request(_, sent) => sent.expect,
             Awaited::Touch(_) | Awaited::Flush(_) => Expect::Line,
-            Awaited::Count(_) | Awaited::Flushes => Expect::Stats,
+            Awaited::Count(_) | Awaited::Clock(_) | Awaited::Flushes => Expect::Stats,
             _ => Expect::Meta,
         }
     }
@@ -55,7 +55,9 @@ impl Round {
                 Awaited::End if reply == b"MN\r\n" => self.plan_next_exchange(connection, (tokens, now), out),
                 Awaited::End => return None,
                 _ if reply == b"MN\r\n" => return None,
-                Awaited::Deletion | Awaited::Touch(_) | Awaited::Count(_) if is_error => return None,
+                Awaited::Deletion | Awaited::Touch(_) | Awaited::Count(_) | Awaited::Clock(_) if is_error => {
+                    return None;
+                }
                 Awaited::Write(key) | Awaited::MetaTouch(_, key) if is_error => self.next.delete(&key),
                 Awaited::Touch(slot) | Awaited::MetaTouch(slot, _) if matches!(reply, b"NOT_FOUND\r\n" | b"EN\r\n") => {
                     self.slots[slot] = Slot::Fixed(b":0\r\n");
@@ -76,8 +78,15 @@ impl Round {
                     let items = Server::of(reply, &[]).items.saturating_sub(own);
                     self.slots[slot] = Slot::Made(format!(":{items}\r\n").into());
                 }
+                Awaited::Clock(slot) => {
+                    self.slots[slot] = Slot::Made(format!(":{}\r\n", Server::of(reply, &[]).uptime_secs).into());
+                }
+                Awaited::Backup(key) => self.backup = self.fetched(&key, reply).map(|_| reply.to_vec()),
                 Awaited::Request(slot, sent) => self.on_request(slot, sent, reply, connection, now),
-                Awaited::Refusal(slot, reply) => encode::bulk(reply, self.call(slot).0),
+                Awaited::Refusal(slot, reply) => {
+                    self.backup = None;
+                    encode::bulk(reply, self.call(slot).0);
+                }
                 Awaited::ReadBack { slot, key, token } => self.on_read_back(slot, &key, token, reply, now),
                 Awaited::Positions => self.on_positions(reply, connection),
                 Awaited::Flushes => self.on_flushes(reply, connection, tokens.next(now)),
@@ -132,6 +141,12 @@ impl Round {
     }
 
     fn on_request(&mut self, slot: usize, sent: Sent, reply: &[u8], connection: &mut Connection, now: u64) {
+        if let Some(backup) = self.backup.take()
+            && reply.starts_with(b"SERVER_ERROR")
+            && let Some(Fetched { item, seconds, .. }) = Fetched::of(&backup)
+        {
+            self.next.put(&sent.key, Some(item), seconds.map(|seconds| now + 1000 * seconds), now);
+        }
         let (replies, effects) = self.call(slot);
         encode::bulk(&sent.reply(reply), replies);
         match sent.write_effects(reply, now, effects) {
@@ -195,11 +210,11 @@ impl Round {
         if self.marker_loss.is_none() {
             self.next.delete(POSITIONS.as_bytes());
             positions.token = None;
-            positions.write(token, self.next.add(Awaited::Positions));
+            positions.write(token, server.item_bytes_max, self.next.add(Awaited::Positions));
         }
     }
 
-    /// Returns the replies of each batch, and true if a scan waits for its list.
+    /// Returns the replies of each batch, and true if a batch only polls: for a list, or for memcached's next second.
     pub fn finish(self, lists: &mut KeyLists, now: Moment) -> (Vec<Vec<u8>>, bool) {
         let (mut batches, mut out, mut awaits_list) =
             (Vec::new(), Vec::with_capacity(256 + 16 * self.slots.len()), false);
@@ -220,6 +235,6 @@ impl Round {
                 Slot::EndOfBatch => batches.push(std::mem::take(&mut out)),
             }
         }
-        (batches, awaits_list)
+        (batches, awaits_list || self.reads_clock)
     }
 }
