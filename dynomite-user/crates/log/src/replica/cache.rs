@@ -70,7 +70,7 @@ pub fn complete_calls(flight: &Flight, replies: &mut Frames<'_>, effects: &mut V
 }
 
 impl Replica {
-    /// Returns how long an incomplete replica waits for these absent ones before it becomes the source. `None`: until they return.
+    /// Returns how long an incomplete replica waits for absent ones before it becomes the source. `None`: without end.
     ///
     /// A cache at `dc_one` must serve without them, unless they are the majority or the shard is moving.
     pub(super) fn wait_for_absent(&self, absent: &[NodeId], view: &View) -> Option<Duration> {
