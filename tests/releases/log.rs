@@ -107,12 +107,9 @@ impl Site {
         println!("release {release}");
         let root = tempfile::tempdir().expect("a directory");
         tree::copy(&directory(release).join(sample), root.path());
-        // Git keeps no times, and a log that is older than the hints file counts as abandoned.
-        for file in tree::files(root.path()) {
-            let is_log = |path: &&Path| path.parent().is_some_and(|parent| parent.ends_with("state"));
-            if let Some(log) = file.ancestors().skip(1).find(is_log) {
-                File::open(root.path().join(log)).and_then(|log| log.set_modified(SystemTime::now())).expect("set");
-            }
+        // A copy may give the files any times.
+        for file in tree::files(root.path()).iter().filter(|file| file.to_string_lossy().contains("/hints-")) {
+            File::open(root.path().join(file)).and_then(|hints| hints.set_modified(SystemTime::now())).expect("set");
         }
         Site::start(shape(sample), root, &dynomite(), prepare)
     }

@@ -94,7 +94,7 @@ pub fn create_components(
     let slow_micros = u64::try_from(config.slow_request_time.as_micros()).unwrap_or(u64::MAX);
     registry.thresholds.set(slow_micros, config.large_request_bytes);
     registry.thresholds.trace(if config.trace_endpoint.is_some() { config.trace_one_in } else { 0 });
-    let is_log_stale = staleness::is_stale(&config);
+    let is_log_stale = super::identity::saved_text(&config).is_some_and(|text| staleness::is_stale(&config, &text));
     if is_log_stale && config.replication == Replication::Log {
         bail!("replication: log: an earlier release has run this node since it had the log; start it once with auto");
     }

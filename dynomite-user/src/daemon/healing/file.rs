@@ -146,7 +146,7 @@ struct Saved {
 impl Saved {
     /// Replaces the file by one with all hints.
     fn rewrite_file(path: &Path, hints: &Hints) -> io::Result<Saved> {
-        let all = [hint_log::MAGIC, &hints.snapshot()].concat();
+        let all = [staleness::hints_header(), hints.snapshot()].concat();
         let file = state_file::replace(path, ".new", &all)?;
         Ok(Saved { path: path.to_owned(), file, bytes: all.len() as u64, synced: Instant::now(), is_synced: true })
     }
