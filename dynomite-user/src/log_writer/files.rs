@@ -76,6 +76,22 @@ fn numbers_in(directory: &Path, parse: impl Fn(&str) -> Option<u64>) -> io::Resu
     Ok(numbers)
 }
 
+/// Returns the numbers of the files that a start reads. It first deletes the last files if a power failure has left them
+/// empty or all zeros. Their predecessor is retired only after their first sync, so it still has the state.
+fn recover_file_numbers(directory: &Path, shard: u64) -> io::Result<Vec<u64>> {
+    let mut numbers = numbers_in(&directory_of(directory, shard), |name| name.strip_suffix(".log")?.parse().ok())?;
+    while let [_, .., last] = numbers[..] {
+        let path = path_of(directory, shard, last);
+        if !io::BufReader::new(File::open(&path)?).bytes().all(|byte| matches!(byte, Ok(0))) {
+            break;
+        }
+        original::forget(directory);
+        fs::remove_file(path)?;
+        numbers.pop();
+    }
+    Ok(numbers)
+}
+
 /// Returns half of the bytes that the log has on its file system, or could still get there.
 fn room_for(directory: &Path) -> io::Result<u64> {
     let system = rustix::fs::statvfs(directory)?;
@@ -145,7 +161,7 @@ impl Files {
         let (mut shards, mut contents) = (BTreeMap::new(), Vec::new());
         for shard in numbers_in(directory, |name| u64::from_str_radix(name, 16).ok().filter(|_| name.len() == 16))? {
             let (mut recovered, mut files) = (Recovered::default(), ShardFiles::default());
-            for number in numbers_in(&directory_of(directory, shard), |name| name.strip_suffix(".log")?.parse().ok())? {
+            for number in recover_file_numbers(directory, shard)? {
                 let logged = recovered.read(&fs::read(path_of(directory, shard, number))?);
                 let logged =
                     logged.map_err(|_| io::Error::other("a newer release has written it, and it is left as it is"))?;

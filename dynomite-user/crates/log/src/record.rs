@@ -167,6 +167,11 @@ impl Frame {
         Some(bytes)
     }
 
+    /// Returns true if the bytes end before the end of their first frame.
+    fn is_incomplete(bytes: &[u8]) -> bool {
+        split_framed(bytes).is_none_or(|(_, after)| after.len() < 4)
+    }
+
     /// Returns true if a whole frame ends these bytes. Then a frame before it that seems incomplete has a damaged length.
     fn ends(bytes: &[u8]) -> bool {
         /// A value may hold any bytes, and each candidate costs a checksum.
@@ -230,6 +235,8 @@ pub struct Recovered {
     pub(crate) delivered: BTreeMap<NodeId, Option<Vector>>,
     pub(crate) is_closed: bool,
     pub(crate) is_copy: bool,
+    /// The last file ends in zeros, which may have replaced records that the replica has acknowledged.
+    pub(crate) has_zeroed_tail: bool,
     /// A record before the end is unreadable, so the records behind it are lost.
     pub(crate) is_damaged: bool,
     /// The last entries among those records.
@@ -246,13 +253,24 @@ impl Recovered {
         let (version, mut rest) = split_header(file)?.unwrap_or((Version::OLDEST, file));
         self.version = self.version.max(version);
         let earlier = self.entries.len();
-        while let Some((records, after)) = Frame::decode(rest).filter(|_| rest.len() < file.len()) {
-            records.into_iter().for_each(|record| self.add(record));
+        // The start of a file has one `State` and one `Applied`, so a third such record shows that it is complete.
+        let mut state_records = 0;
+        let has_header = rest.len() < file.len();
+        while has_header && let Some((records, after)) = Frame::decode(rest) {
+            for record in records {
+                state_records += usize::from(matches!(record, Record::State(_) | Record::Applied(_)));
+                self.add(record);
+            }
             rest = after;
         }
         // A process that dies within a write leaves an incomplete frame. It has sent nothing that depends on it.
-        let is_cut = rest.len() < file.len() && split_framed(rest).is_none_or(|(_, after)| after.len() < 4);
-        if !is_cut || Frame::ends(rest) {
+        let is_cut = Frame::is_incomplete(rest);
+        // After a power failure a file can have its new length, and zeros in place of the bytes that were not synced.
+        let written = &rest[..rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)];
+        let has_start = state_records > 2 || state_records == 2 && written.is_empty();
+        self.has_zeroed_tail = !is_cut && has_start && Frame::is_incomplete(written);
+        let is_intact = has_header && (is_cut || self.has_zeroed_tail);
+        if !is_intact || Frame::ends(rest) || Frame::ends(written) {
             self.is_damaged = true;
             self.note_unread(rest);
         }
@@ -356,6 +374,31 @@ mod tests {
         let mut recovered = Recovered::default();
         assert_eq!(recovered.read(&file), Ok(Vector::of(Origin(7), 1)));
         assert_eq!((recovered.dirty.len(), recovered.is_damaged), (1, false));
+    }
+
+    #[test]
+    fn zeros_are_damage_only_within_the_start_or_before_a_record() {
+        let (mut start, mut frame) = (HEADER.to_vec(), Vec::new());
+        let applied = Record::Applied(Vector::default());
+        for record in [Record::Begin, Record::State(Box::default()), applied.clone()] {
+            record.encode(&mut start);
+        }
+        let mut used = start.clone();
+        applied.encode(&mut used);
+        Record::Dirty("k".into(), Some(Trouble::Lacks)).encode(&mut frame);
+        let read = |parts: &[&[u8]]| {
+            let mut recovered = Recovered::default();
+            recovered.read(&parts.concat()).unwrap();
+            recovered
+        };
+        for len in 0..=frame.len() {
+            let recovered = read(&[&used, &frame[..len], &[0; 64]]);
+            assert!(recovered.has_zeroed_tail && !recovered.is_damaged, "{len}");
+            assert_eq!(recovered.dirty.len(), usize::from(len == frame.len()));
+        }
+        assert!(!read(&[&start, &[0; 64]]).is_damaged);
+        assert!(read(&[&start, &frame[..6], &[0; 64]]).is_damaged);
+        assert!(read(&[&used, &[0; 64], &frame, &[0; 64]]).is_damaged);
     }
 
     #[test]

@@ -62,7 +62,9 @@ impl Replica {
                 Identity::new(log, parent)
             }
         };
-        let is_complete = |state: &State| !recovered.is_copy && (recovered.is_closed || state.boot == cx.settings.boot);
+        let is_complete = |state: &State| {
+            !recovered.is_copy && (recovered.is_closed || state.boot == cx.settings.boot && !recovered.has_zeroed_tail)
+        };
         let (is_new, is_complete) = (state.is_none(), state.as_ref().is_some_and(is_complete));
         let State { origin, voted, base, floor, is_whole, .. } = state.unwrap_or_default();
         let is_own = |key: &Bytes| !is_first || key == FUNCTIONS || cx.is_in_range(key);
