@@ -12,8 +12,9 @@
 //! - CLIENT UNBLOCK goes to the datastore at which the client waits, which knows whether it has given it something already.
 
 use dynomite_base::{Moment, Stat};
+use dynomite_protocol::resp::acl::Users;
 use dynomite_protocol::resp::repair::Rewrite;
-use dynomite_protocol::resp::session::Mute;
+use dynomite_protocol::resp::session::{Mute, Session};
 use dynomite_protocol::resp::state::{EXEC, MULTI};
 use dynomite_protocol::resp::{give_back, transaction};
 use dynomite_protocol::{Expect, Fault, Keys, Kind, Reply, Request};
@@ -154,6 +155,8 @@ impl Coordinator {
     pub(crate) fn delegate(&mut self, client: ClientId) {
         if let Some(state) = client_mut(&mut self.clients, client) {
             state.requester = Requester::Delegated;
+            // The peer port has no login, and the peer checks the permissions of its own client.
+            state.session = Session::new(state.session.id(), &Users::default());
         }
     }
 
