@@ -6,7 +6,8 @@ use dynomite_base::lock;
 use dynomite_base::log::shown;
 use dynomite_log::{NodeId, Remainder, Ring, Status, Version};
 use dynomite_protocol::peer::{Message, encode};
-use dynomite_ring::{Node, NodeState, Topology};
+use dynomite_ring::topology::Datacenter;
+use dynomite_ring::{Node, NodeState, PeerId, Topology};
 use dynomite_state::identity::address_of;
 use dynomite_state::{DatastoreFault, MissingData, Phase};
 
@@ -85,10 +86,36 @@ impl NodeOfLog {
         let state = self.cluster.shared().node.state();
         let is_starting = !self.was_readable && matches!(state, NodeState::Joining | NodeState::Resuming);
         let drains = self.cluster.shared().mode.handover().drains;
-        // A member that has run may have data, so a new node that it has rejected must not begin a cluster.
-        let rejects = |(_, node)| self.cluster.status(node).is_some_and(|peer| peer.has_ever_rejected());
-        let is_rejected = !self.was_readable && self.topology.nodes().skip(1).any(rejects);
+        let is_rejected = !self.was_readable && self.is_rejected();
         (state.is_complete() || is_starting) && !self.cluster.shared().fence.is_excluded() && !drains && !is_rejected
+    }
+
+    /// Returns true if a new node must not begin a cluster, because a member that has rejected it may have data. A member
+    /// is outvoted if most racks of its datacenter, or most datacenters, accept this node.
+    fn is_rejected(&self) -> bool {
+        let other = |peer: &PeerId| {
+            let node = self.topology.node(*peer)?;
+            if *peer == PeerId::SELF { None } else { Some((node, self.cluster.status(node)?)) }
+        };
+        // The writer dials links of its own, so it hears of a member's data later than the workers reach that member.
+        let rejects = |peer: &PeerId| {
+            other(peer).is_some_and(|(node, status)| {
+                status.has_ever_rejected() || status.is_linked_after_rejection() && self.view.misses(node)
+            })
+        };
+        let accepts = |peer: &PeerId| {
+            *peer == PeerId::SELF || !rejects(peer) && other(peer).is_some_and(|(_, status)| status.has_links())
+        };
+        let datacenters = self.topology.datacenters();
+        let (mut accepting, mut is_rejected) = (0, false);
+        for Datacenter { racks, .. } in datacenters {
+            if 2 * racks.iter().filter(|rack| rack.nodes.iter().all(accepts)).count() > racks.len() {
+                accepting += 1;
+            } else {
+                is_rejected |= racks.iter().flat_map(|rack| &rack.nodes).any(rejects);
+            }
+        }
+        is_rejected && 2 * accepting <= datacenters.len()
     }
 
     /// Returns `Some` if the node gives up the log, with true once its workers make no more calls. `peer` has begun to do that.

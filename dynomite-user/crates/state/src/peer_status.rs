@@ -62,6 +62,8 @@ pub struct PeerStatus {
     has_rejected: AtomicBool,
     /// The same for any attempt since its last link.
     has_ever_rejected: AtomicBool,
+    /// The same for any attempt since the start of this node.
+    has_rejected_since_start: AtomicBool,
     /// Since its last link, it has said that our certificate is that of no member.
     disowns: AtomicBool,
     /// Disabled by an operator.
@@ -131,6 +133,7 @@ impl PeerStatus {
             is_disabled: AtomicBool::new(false),
             has_rejected: AtomicBool::new(false),
             has_ever_rejected: AtomicBool::new(false),
+            has_rejected_since_start: AtomicBool::new(false),
             disowns: AtomicBool::new(false),
             stalls: AtomicU32::new(0),
             state: AtomicU8::new(NodeState::Normal as u8),
@@ -215,6 +218,12 @@ impl PeerStatus {
     pub fn set_rejected(&self, has_rejected: bool) {
         self.has_rejected.store(has_rejected, Ordering::Relaxed);
         self.has_ever_rejected.fetch_or(has_rejected, Ordering::Relaxed);
+        self.has_rejected_since_start.fetch_or(has_rejected, Ordering::Relaxed);
+    }
+
+    /// Returns true if the peer has a link now, and has rejected this node before.
+    pub fn is_linked_after_rejection(&self) -> bool {
+        self.has_rejected_since_start.load(Ordering::Relaxed) && self.has_links()
     }
 
     /// Returns true if the peer has rejected this node since its last link, also if it has stopped since.
