@@ -36,16 +36,19 @@ pub fn program_for(datastore: &str) -> anyhow::Result<PathBuf> {
 }
 
 impl Loader {
-    /// Returns when the file is loaded. `options` are further ones of the program, and `client` has the settings for the connection.
+    /// Returns when the file is loaded. Without a file the datastore is empty.
+    /// `options` are further ones of the program, and `client` has the settings for the connection.
     pub fn start(
         program: &Path,
         options: &[String],
-        file: &Path,
+        file: Option<&Path>,
         client: &Config,
     ) -> anyhow::Result<(Loader, Conversation)> {
         let directory = tempfile::tempdir()?;
         let (socket, log) = (directory.path().join("socket"), File::create(directory.path().join("log"))?);
-        std::os::unix::fs::symlink(std::path::absolute(file)?, directory.path().join("dump.rdb"))?;
+        if let Some(file) = file {
+            std::os::unix::fs::symlink(std::path::absolute(file)?, directory.path().join("dump.rdb"))?;
+        }
         let mut command = Command::new("/bin/sh");
         command.args(["-c", WATCH, "sh"]).arg(program);
         command.args([OsStr::new("--dir"), directory.path().as_ref(), "--unixsocket".as_ref(), socket.as_ref()]);
@@ -66,9 +69,9 @@ impl Loader {
         };
         let causes: Vec<&str> = log.lines().filter(is_cause).take(3).collect();
         bail!(
-            "{} cannot read {}; --server names another program, and --module a module that it needs:\n{}",
+            "{} cannot {}; --server names another program, and --module a module that it needs:\n{}",
             program.display(),
-            file.display(),
+            file.map_or_else(|| "start".to_owned(), |file| format!("read {}", file.display())),
             causes.join("\n")
         )
     }

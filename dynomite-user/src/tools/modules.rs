@@ -2,11 +2,12 @@
 //!
 //! Their paths come from this node's datastore or from the operator. A backup must not name code that is run.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use dynomite_log::Value;
 
 use super::copy;
+use super::loader::Loader;
 use crate::config::Config;
 use crate::daemon::conversation::with_datastore;
 
@@ -34,6 +35,18 @@ pub fn of_datastore(config: &Config) -> anyhow::Result<Vec<Module>> {
         (!is_built_in).then_some(Module { name, path, arguments })
     };
     Ok(Value::of(&reply).list().iter().filter_map(module).collect())
+}
+
+/// Returns those modules with which a program starts. It refuses one that it loads by itself, as a wrapper script may.
+pub fn accepted_by(program: &Path, modules: &[Module], client: &Config) -> Vec<Module> {
+    let mut accepted = Vec::new();
+    for module in modules {
+        accepted.push(module.clone());
+        if Loader::start(program, &options(&accepted), None, client).is_err() {
+            accepted.pop();
+        }
+    }
+    accepted
 }
 
 /// Returns the options with which a datastore loads these modules.

@@ -142,12 +142,17 @@ fn each_key(
         true => modules::of_datastore(config).unwrap_or_default(),
         false => args.module.iter().map(given).collect::<anyhow::Result<_>>()?,
     };
-    let options = modules::options(&modules);
     for (at, range) in manifest.ranges.iter().enumerate() {
         let program = args.server.clone().map_or_else(|| loader::program_for(&range.datastore), Ok)?;
         let client = Config { databases: Some(manifest.databases), ..copy::anonymous(config, manifest.database) };
-        let (_loader, conversation) = Loader::start(&program, &options, &args.directory.join(&range.file), &client)
-            .with_context(|| format!("{} is from {}", range.file, range.datastore.escape_debug()))?;
+        let options = if args.module.is_empty() {
+            modules::options(&modules::accepted_by(&program, &modules, &client))
+        } else {
+            modules::options(&modules)
+        };
+        let (_loader, conversation) =
+            Loader::start(&program, &options, Some(&args.directory.join(&range.file)), &client)
+                .with_context(|| format!("{} is from {}", range.file, range.datastore.escape_debug()))?;
         let mut source = Source::new(conversation, None);
         for database in source.conversation.used_databases()? {
             source.conversation.select(database)?;
