@@ -76,7 +76,7 @@ type Texts = Vec<(PathBuf, String)>;
 pub fn run(args: &Args) -> anyhow::Result<()> {
     let root = std::path::absolute(&args.directory)?;
     ensure!(root.to_str().is_some_and(|path| !path.contains("${")), "a configuration cannot name {}", root.display());
-    let before = read_plan(&root)?;
+    let mut before = read_plan(&root)?;
     let mut plan = match &before {
         Some(plan) => {
             let is_same = (!args.tls || plan.tls)
@@ -98,7 +98,13 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     );
     let mut options = args.set.iter().map(|setting| plan.set(setting)).collect::<anyhow::Result<Vec<_>>>()?;
     options.extend(args.unset.iter().map(|name| plan.unset(name)).collect::<anyhow::Result<Vec<_>>>()?);
-    before.iter().try_for_each(|before| before.allow_options_of(&plan))?;
+    if let Some(before) = &mut before {
+        if let Some(prefix) = literal_prefix(before, &root) {
+            before.quote_prefix(&prefix);
+            plan.quote_prefix(&prefix);
+        }
+        before.allow_options_of(&plan)?;
+    }
     args.from.iter().try_for_each(|node| take_tokens(&mut plan, node).with_context(|| format!("--from {node}")))?;
     args.remove.iter().try_for_each(|name| plan.remove(name).with_context(|| format!("--remove {name}")))?;
     let replaced = args.replace.iter().map(|hosts| plan.replace(hosts).with_context(|| format!("--replace {hosts}")));
@@ -216,6 +222,21 @@ fn read_plan(root: &Path) -> anyhow::Result<Option<Plan>> {
         Ok(plan)
     };
     read().map(Some).with_context(|| format!("{} cannot be used", path.display()))
+}
+
+/// Returns the cluster's hash prefix if that looks like a list. Release 0.2.0 wrote `--set hash_prefixes=[…]` into the nodes'
+/// files as one prefix, and later releases write it as a list, from the same text in the plan.
+fn literal_prefix(plan: &Plan, root: &Path) -> Option<String> {
+    let value = plan.options.get("hash_prefixes")?;
+    let load = |node: &PlannedNode| config::load_for_operator(&root.join(&node.host).join("dynomite.yml")).ok();
+    let prefixes = match plan.nodes.iter().find_map(load) {
+        Some(loaded) => loaded.config.partitioner.prefixes,
+        // The nodes' files are deleted. Later releases give each Redis cluster `strict_script_keys`.
+        None if plan.has_memcached() || plan.options.contains_key("strict_script_keys") => return None,
+        None if value.starts_with("[\"[") => serde_json::from_str(value).ok()?,
+        None => vec![value.clone()],
+    };
+    prefixes.into_iter().find(|prefix| prefix.starts_with('['))
 }
 
 fn new_plan(args: &Args, root: &Path) -> anyhow::Result<Plan> {

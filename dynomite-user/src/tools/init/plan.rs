@@ -173,6 +173,15 @@ impl Plan {
         Ok(name.to_owned())
     }
 
+    /// If `hash_prefixes` has this text, makes it a list with the text as its only element.
+    pub fn quote_prefix(&mut self, prefix: &str) {
+        if let Some(value) = self.options.get_mut("hash_prefixes")
+            && value == prefix
+        {
+            *value = format!("[{}]", quoted(prefix));
+        }
+    }
+
     /// Fails if the other plan has options that this cluster cannot get.
     pub fn allow_options_of(&self, other: &Plan) -> anyhow::Result<()> {
         match FIXED_OPTIONS.iter().find(|name| self.options.get(**name) != other.options.get(**name)) {
