@@ -184,7 +184,7 @@ async fn of_cluster(
             let format = if as_json { StatusFormat::Json } else { StatusFormat::Table };
             status::status(host, port, format).await.map(|text| (text, 0))
         }
-        _ if waits => rolling::until(rolling::problems, (host, port), Duration::MAX).await.map(judged),
+        _ if waits => rolling::until_healthy(host, port).await.map(judged),
         _ => status::survey(host, port, false).await.map(judged),
     };
     match result {

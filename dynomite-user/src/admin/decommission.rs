@@ -8,12 +8,12 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::client;
 use super::memory::Step;
 use super::monitoring::shares;
 use super::rebalance::plan::RING;
 use super::rebalance::{self, Run};
 use super::status::{self, MemberRow};
+use super::{client, rolling};
 
 const POLL_PERIOD: Duration = Duration::from_millis(50);
 /// The members notice within this time that a node has stopped.
@@ -96,6 +96,15 @@ fn removed(members: &[MemberRow], leavers: &Leavers) -> Leavers {
 
 fn is_datacenter_leaving(member: &MemberRow, members: &[MemberRow], leavers: &Leavers) -> bool {
     members.iter().all(|other| other.datacenter != member.datacenter || leavers.contains(&other.address()))
+}
+
+/// Returns why the running ones among `removed` must not stop yet: a member that stays may lack their writes.
+fn stop_obstacle(members: &[MemberRow], removed: &Leavers) -> Option<String> {
+    let (leaving, staying): (Vec<_>, Vec<_>) = members.iter().partition(|member| removed.contains(&member.address()));
+    if !leaving.iter().any(|member| member.answers_anybody(members)) {
+        return None;
+    }
+    staying.iter().find_map(|member| Some(format!("{} {}", member.address(), member.why_not_current()?)))
 }
 
 fn next_step(members: &[MemberRow], leavers: &Leavers) -> Option<Step> {
@@ -194,32 +203,25 @@ impl Run<'_> {
     async fn stop_and_remove(&mut self, members: &[MemberRow], removed: &Leavers) -> Result<(), String> {
         let is_removed = |member: &&MemberRow| removed.contains(&member.address());
         let is_far = |member: &&MemberRow| is_datacenter_leaving(member, members, removed);
-        let mut members = members.to_vec();
         if members.iter().any(|member| is_far(&member)) {
             tokio::time::sleep(QUIET_TIME).await;
-            let later = status::survey(self.host, self.port, false).await?;
-            let writes = |member: &MemberRow| member.report.as_ref().map(|report| report.figures.writes);
-            let is_busy = |member: &&MemberRow| {
-                members.iter().any(|old| old.address() == member.address() && writes(old) != writes(member))
-            };
-            if let Some(member) = later.iter().filter(is_far).find(is_busy) {
-                return Err(format!(
-                    "{} still gets writes, and the last ones would be lost: move its clients first",
-                    member.address()
-                ));
-            }
-            members = later;
         }
-        let running: Vec<&MemberRow> =
-            members.iter().filter(is_removed).filter(|member| member.answers_anybody(&members)).collect();
-        let mut staying = members.iter().filter(|member| !is_removed(member) && !running.is_empty());
-        if let Some(why) =
-            staying.find_map(|member| Some(format!("{} {}", member.address(), member.why_not_current()?)))
-        {
-            return Err(format!("no node was stopped, because {why}"));
+        let timeout = rolling::start_timeout(members, |member| !is_removed(&member));
+        let later = rolling::until(|members| stop_obstacle(members, removed), (self.host, self.port), timeout).await;
+        let later = later.map_err(|why| format!("no node was stopped, because {why}"))?;
+        let writes = |member: &MemberRow| member.report.as_ref().map(|report| report.figures.writes);
+        let is_busy = |member: &&MemberRow| {
+            members.iter().any(|old| old.address() == member.address() && writes(old) != writes(member))
+        };
+        if let Some(member) = later.iter().filter(is_far).find(is_busy) {
+            return Err(format!(
+                "{} still gets writes, and the last ones would be lost: move its clients first",
+                member.address()
+            ));
         }
         // A node whose stats port is silent may be stopping already. Otherwise the removal fails, and says so.
-        let running: Vec<&MemberRow> = running.into_iter().filter(|member| member.report.is_some()).collect();
+        let running: Vec<&MemberRow> =
+            later.iter().filter(is_removed).filter(|member| member.report.is_some()).collect();
         for member in &running {
             self.change(member, &["drain"]).await?;
         }
@@ -230,7 +232,10 @@ impl Run<'_> {
         // Until the asked node has its new ring, its check would advise the start of these nodes.
         let (began, is_removed) = (Instant::now(), |member: &MemberRow| removed.contains(&member.address()));
         while began.elapsed() < REMOVAL_TIMEOUT
-            && status::survey(self.host, self.port, false).await?.iter().any(is_removed)
+            && status::survey(self.host, self.port, false)
+                .await
+                .ok()
+                .is_none_or(|members| members.iter().any(is_removed))
         {
             tokio::time::sleep(POLL_PERIOD).await;
         }

@@ -99,17 +99,6 @@ fn jobs(members: &[MemberRow]) -> impl Iterator<Item = (&MemberRow, &api::Job)> 
     members.iter().flat_map(|member| member.report.iter().flat_map(|report| &report.jobs).map(move |job| (member, job)))
 }
 
-/// Describes a member that still expects a node.
-fn unstarted(members: &[MemberRow]) -> Option<String> {
-    let reports = members.iter().filter_map(|member| Some((member, member.report.as_ref()?)));
-    let (member, report) = reports.into_iter().find(|(_, report)| report.figures.unconfirmed > 0)?;
-    let node = report.server.unconfirmed.first().map_or("a node", String::as_str);
-    Some(format!(
-        "{} expects {node}, which is no member; start it, or remove it from the seeds there",
-        member.address()
-    ))
-}
-
 /// A rebalance in progress.
 pub struct Run<'a> {
     pub(super) host: &'a str,
@@ -201,7 +190,7 @@ impl<'a> Run<'a> {
             let surveyed = status::survey(self.host, self.port, false).await;
             let members = surveyed.as_deref().unwrap_or_default();
             let obstacle = surveyed.as_ref().err().cloned().or_else(|| rolling::obstacle(members));
-            let obstacle = obstacle.or_else(|| unstarted(members)).or_else(|| objection(members));
+            let obstacle = obstacle.or_else(|| rolling::unstarted(members)).or_else(|| objection(members));
             let job = jobs(members).find(|(_, job)| JOBS.contains(&&*job.name) && job.is_unfinished());
             // The log copies keys without a job.
             let copied = members.iter().filter_map(log_of).map(|log| log.keys_copied).sum::<u64>();

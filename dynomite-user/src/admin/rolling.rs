@@ -7,13 +7,17 @@ use super::status::{self, MemberRow};
 use super::{api, check};
 
 const CHECK_PERIOD: Duration = Duration::from_millis(250);
-/// A lag that `check` still accepts ends within this time, or becomes a problem.
-const START_TIMEOUT: Duration = Duration::from_secs(2);
+/// A command waits so long for the end of a condition that can pass by itself, such as a lag or an election.
+pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A member that is down needs an operator, so a command that has changed nothing yet gives up after this time.
+const DOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// An expected node that is starting, or that waits for its turn, opens its ports within this time.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// A restart ends with an error if the cluster is not healthy after this time.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Returns the problems of the cluster. `None`: it is healthy.
-pub fn problems(members: &[MemberRow]) -> Option<String> {
+fn problems(members: &[MemberRow]) -> Option<String> {
     Some(check::judge(members)).filter(|check| !check.healthy).map(|check| check::text(&check))
 }
 
@@ -30,9 +34,20 @@ pub fn obstacle(members: &[MemberRow]) -> Option<String> {
     problems(&members).or_else(|| Some(format!("{} lacks writes\n", behind?.address())))
 }
 
+/// Describes a member that still expects a node.
+pub(super) fn unstarted(members: &[MemberRow]) -> Option<String> {
+    let reports = members.iter().filter_map(|member| Some((member, member.report.as_ref()?)));
+    let (member, report) = reports.into_iter().find(|(_, report)| report.figures.unconfirmed > 0)?;
+    let node = report.server.unconfirmed.first().map_or("a node", String::as_str);
+    Some(format!(
+        "{} expects {node}, which is no member; start it, or remove it from the seeds there",
+        member.address()
+    ))
+}
+
 /// Returns the members as soon as `judge` has no objection. After `timeout` the error is its last one.
 pub async fn until(
-    judge: fn(&[MemberRow]) -> Option<String>,
+    mut judge: impl FnMut(&[MemberRow]) -> Option<String>,
     (host, port): (&str, u16),
     timeout: Duration,
 ) -> Result<Vec<MemberRow>, String> {
@@ -47,10 +62,37 @@ pub async fn until(
     }
 }
 
+/// Returns the members when the cluster is healthy, and the nodes that it expects have joined. Such a node may never be
+/// started, so the wait also ends when the cluster has been healthy without it for `ARRIVAL_TIMEOUT`.
+pub async fn until_healthy(host: &str, port: u16) -> Result<Vec<MemberRow>, String> {
+    let mut healthy_since = None;
+    let judge = |members: &[MemberRow]| {
+        if let Some(problems) = problems(members) {
+            healthy_since = None;
+            return Some(problems);
+        }
+        if healthy_since.get_or_insert_with(Instant::now).elapsed() < ARRIVAL_TIMEOUT {
+            unstarted(members)
+        } else {
+            None
+        }
+    };
+    until(judge, (host, port), Duration::MAX).await
+}
+
+/// Returns how long a command waits for the members that it needs, before its first change.
+pub fn start_timeout(members: &[MemberRow], is_needed: impl Fn(&MemberRow) -> bool) -> Duration {
+    let is_down = |member: &MemberRow| is_needed(member) && !member.answers_anybody(members);
+    if members.iter().any(is_down) { DOWN_TIMEOUT } else { SETTLE_TIMEOUT }
+}
+
 /// Restarts one node after the other, rack by rack. `tell` gets a line for each.
 pub async fn restart(host: &str, port: u16, operator: &Operator, mut tell: impl FnMut(&str)) -> Result<(), String> {
+    let members = status::survey(host, port, false).await?;
+    check_files(&members, "restarted")?;
+    let timeout = start_timeout(&members, |_| true);
     let members =
-        until(obstacle, (host, port), START_TIMEOUT).await.map_err(|why| format!("no node was restarted:\n{why}"))?;
+        until(obstacle, (host, port), timeout).await.map_err(|why| format!("no node was restarted:\n{why}"))?;
     check_files(&members, "restarted")?;
     for (done, member) in members.iter().enumerate() {
         let address = member.address();

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dynomite_user::admin::decommission::{self, Leavers};
 use dynomite_user::admin::memory::{self, Step};
@@ -82,6 +82,7 @@ async fn is_in_a_ring(host: &str, port: u16) -> bool {
 pub async fn until_left(flags: Flags, (host, port, _): Target<'_>) -> ExitCode {
     const PERIOD: Duration = Duration::from_millis(100);
     const NEWS_TIME: Duration = Duration::from_secs(20);
+    const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
     let state = async || {
         let state = status::server(host, port).await?.state;
         let jobs: Vec<api::Job> = status::document(host, port, "/v1/jobs").await?;
@@ -89,8 +90,14 @@ pub async fn until_left(flags: Flags, (host, port, _): Target<'_>) -> ExitCode {
     };
     // In the only rack a job leaves, and the state is LEAVING only while that runs.
     let mut was_idle = false;
+    let mut answered_at = Instant::now();
     loop {
-        match state().await.ok_or_else(|| format!("{host}:{port} no longer answers")) {
+        let reply = state().await.ok_or_else(|| format!("{host}:{port} no longer answers"));
+        if reply.is_ok() {
+            answered_at = Instant::now();
+        }
+        match reply {
+            Err(_) if answered_at.elapsed() < SILENCE_TIMEOUT => {}
             Err(why) => return fail(UNREACHED, &why),
             Ok((state, _)) if state == "LEFT" => {
                 // A node that stops before the members know would remain a member that is down.

@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 
 use super::manifest::{FORMAT, Manifest, Range};
 use super::{copy, modules, say, snapshot};
+use crate::admin::rolling;
 use crate::admin::status::{self, MemberRow};
 use crate::config::Config;
 use crate::private_files;
@@ -85,7 +86,20 @@ fn complete_rack(config: &Config, rack: &str) -> anyhow::Result<Vec<MemberRow>> 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut members =
         runtime.block_on(status::survey(listen.local_host(), listen.port, false)).map_err(anyhow::Error::msg)?;
-    members.retain(|member| member.datacenter == config.datacenter && member.rack == rack);
+    let is_saved = |member: &MemberRow| member.datacenter == config.datacenter && member.rack == rack;
+    // A lag passes by itself. After any other fault, a file that was saved meanwhile may be incomplete.
+    let lag = |members: &[MemberRow]| {
+        let mut saved = members.iter().filter(|member| is_saved(member));
+        if saved.clone().any(|member| MemberRow { lag: None, ..member.clone() }.why_not_current().is_some()) {
+            return None;
+        }
+        saved.find_map(MemberRow::why_not_current)
+    };
+    if lag(&members).is_some() {
+        let caught_up = rolling::until(lag, (listen.local_host(), listen.port), rolling::SETTLE_TIMEOUT);
+        members = runtime.block_on(caught_up).unwrap_or(members);
+    }
+    members.retain(is_saved);
     ensure!(!members.is_empty(), "datacenter {} has no rack {rack}", config.datacenter);
     let reasons =
         members.iter().filter_map(|member| Some(format!("{} {}", member.address(), member.why_not_current()?)));
