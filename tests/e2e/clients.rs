@@ -12,8 +12,11 @@ use redis::TypedCommands;
 fn check(mut command: Command, script: &str, node: &Node) {
     let address = node.address();
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("e2e/clients").join(script));
-    let output =
-        command.args([address.ip().to_string(), address.port().to_string()]).output().expect("the interpreter starts");
+    let output = command
+        .args([address.ip().to_string(), address.port().to_string()])
+        .args(node.password())
+        .output()
+        .expect("the interpreter starts");
     let said = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success() && said.ends_with("fine\n"), "{script}:\n{said}");
 }
@@ -119,16 +122,21 @@ fn a_cluster_serves_the_libraries_as_one_redis() {
     for shape in [Shape::redis(1, 3, 1), Shape::redis(1, 2, 3).line("hash_tag: '{}'")] {
         let shape = shape.line("read_consistency: dc_quorum").line("write_consistency: dc_quorum");
         let Some(cluster) = Cluster::start(shape) else { return };
-        let node = &cluster.members[0].node;
-        if let Some(python) = python("python3", "redis", false) {
-            check(python, "redis_py.py", node);
-        }
-        if let Some(command) = ioredis_command() {
-            check(command, "ioredis.js", node);
-        }
-        for protocol in ["resp2", "resp3"] {
-            check_redis_rs(&format!("redis://{}/?protocol={protocol}", node.address()));
-        }
+        check_libraries(&cluster);
+    }
+}
+
+pub fn check_libraries(cluster: &Cluster) {
+    let node = &cluster.members[0].node;
+    if let Some(python) = python("python3", "redis", false) {
+        check(python, "redis_py.py", node);
+    }
+    if let Some(command) = ioredis_command() {
+        check(command, "ioredis.js", node);
+    }
+    let login = node.password().map(|password| format!(":{password}@")).unwrap_or_default();
+    for protocol in ["resp2", "resp3"] {
+        check_redis_rs(&format!("redis://{login}{}/?protocol={protocol}", node.address()));
     }
 }
 

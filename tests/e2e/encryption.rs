@@ -1,5 +1,7 @@
 //! Clusters whose nodes talk TLS, and the connections that they refuse.
 
+mod rejected;
+
 use std::fs;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
@@ -473,35 +475,4 @@ fn a_cluster_with_the_encryption_of_c_nodes() {
     node.settings.lines.extend([line("other.pem"), "secure_server_option: all".to_owned()]);
     node.launch();
     until("the keys differ", || node.log().contains("its session key is encrypted with another pem_key_file"));
-}
-
-#[test]
-fn a_new_node_that_the_members_reject_is_not_ready_with_an_empty_datastore() {
-    let (trusted, foreign) = (Certificates::new(), Certificates::new());
-    let shape = Shape::log(2, 1, 1).line("secure_server_option: all");
-    let (places, Some(old_store), Some(new_store)) = (places(&shape), Datastore::redis(), Datastore::redis()) else {
-        return;
-    };
-    let start = |place: &Placement, datastore| {
-        Node::start_unchecked(
-            settings(&shape, place, &places, Some(datastore))
-                .line(&line(trusted.directory.path(), &place.host.0.to_string())),
-        )
-    };
-    let is_ready = |node: &Node| node.try_stat("uptime").is_some() && node.get("/readyz").starts_with("OK");
-    trusted.line(&places[0]);
-    let old = start(&places[0], &old_store);
-    until("a node whose peer is down begins a cluster", || is_ready(&old));
-    assert_eq!(old.client().ask("SET k v"), Value::ok());
-    let name = places[1].host.0.to_string();
-    trusted.write(&name, &foreign.authority.issue(&[&name]));
-    let new = start(&places[1], &new_store);
-    until("it has run for longer than a node waits alone", || {
-        assert!(!is_ready(&new), "{}", new.log());
-        new.try_stat("uptime") >= Some(5)
-    });
-    assert!(new.get("/info").contains("check peer_tls"));
-    trusted.line(&places[1]);
-    until("it is ready", || is_ready(&new));
-    assert_eq!(new.client().ask("GET k").text(), "v");
 }

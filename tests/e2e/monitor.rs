@@ -10,7 +10,7 @@ fn next(monitor: &mut Client) -> String {
     format!("{} {request}", head.split(['[', ' ']).nth(2).unwrap())
 }
 
-fn check(node: &Node) {
+pub fn check(node: &Node) {
     let (mut monitor, mut clients) = (node.client(), [0; 4].map(|_| node.client()));
     // The kernel may answer these clients by now.
     clients.iter_mut().for_each(|client| (0..200).for_each(|_| _ = client.ask("GET k")));
@@ -28,6 +28,7 @@ fn check(node: &Node) {
     assert_eq!(next(&mut monitor), r#"0 "SET" "k" "a\r\n+b""#);
     assert!(clients[1].ask("CLIENT LIST").text().contains("flags=O"));
     assert_eq!(monitor.ask("RESET").text(), "RESET");
+    let mut monitor = monitor.logged_in(node.password());
     clients[1].ask("GET k");
     assert_eq!(monitor.ask("PING").text(), "PONG");
     assert!(!node.get("/kernel").contains("MONITOR"));

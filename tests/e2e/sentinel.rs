@@ -31,25 +31,7 @@ fn master(client: &mut Client) -> String {
 fn a_node_names_itself_until_it_is_drained() {
     let Some(mut cluster) = start() else { return };
     let addresses: Vec<String> = cluster.members.iter().map(|member| member.node.address().to_string()).collect();
-    for version in [2, 3] {
-        let mut client = cluster.client(0);
-        client.ask(&format!("HELLO {version}"));
-        assert_eq!(master(&mut client), addresses[0]);
-        let masters = client.ask("SENTINEL MASTERS");
-        assert_eq!(masters.elements(), [client.ask("SENTINEL MASTER mymaster")]);
-        let fields =
-            ["name", "flags", "num-other-sentinels"].map(|name| masters.elements()[0].at(name).unwrap().text());
-        assert_eq!(fields, ["mymaster", "master", "2"]);
-        for word in ["REPLICAS", "SLAVES", "SENTINELS"] {
-            let mut others: Vec<_> =
-                client.ask(&format!("SENTINEL {word} mymaster")).elements().iter().map(address_in).collect();
-            others.sort_by_key(|other| addresses.iter().position(|address| address == other));
-            assert_eq!(others, addresses[1..]);
-            assert_eq!(client.ask(&format!("SENTINEL {word} other")).text(), "ERR No such master with that name");
-        }
-        assert_eq!(client.ask("SENTINEL GET-MASTER-ADDR-BY-NAME other"), Value::Null);
-        assert_eq!(client.ask("ROLE").elements()[0].text(), "master");
-    }
+    check_discovery(&cluster);
 
     let (mut listener, mut application) = (cluster.client(0), cluster.client(0));
     listener.ask("SUBSCRIBE +switch-master");
@@ -63,6 +45,29 @@ fn a_node_names_itself_until_it_is_drained() {
     let at = addresses.iter().position(|address| *address == next).unwrap();
     cluster.members[at].node.kill();
     until("the last node is named", || master(&mut cluster.client(0)) == addresses[3 - at]);
+}
+
+pub fn check_discovery(cluster: &Cluster) {
+    let addresses: Vec<String> = cluster.members.iter().map(|member| member.node.address().to_string()).collect();
+    for version in [2, 3] {
+        let mut client = cluster.client(0);
+        client.ask(&format!("HELLO {version}"));
+        assert_eq!(master(&mut client), addresses[0]);
+        let masters = client.ask("SENTINEL MASTERS");
+        assert_eq!(masters.elements(), [client.ask("SENTINEL MASTER mymaster")]);
+        let fields =
+            ["name", "flags", "num-other-sentinels"].map(|name| masters.elements()[0].at(name).unwrap().text());
+        assert_eq!(fields, ["mymaster", "master", &(addresses.len() - 1).to_string()]);
+        for word in ["REPLICAS", "SLAVES", "SENTINELS"] {
+            let mut others: Vec<_> =
+                client.ask(&format!("SENTINEL {word} mymaster")).elements().iter().map(address_in).collect();
+            others.sort_by_key(|other| addresses.iter().position(|address| address == other));
+            assert_eq!(others, addresses[1..]);
+            assert_eq!(client.ask(&format!("SENTINEL {word} other")).text(), "ERR No such master with that name");
+        }
+        assert_eq!(client.ask("SENTINEL GET-MASTER-ADDR-BY-NAME other"), Value::Null);
+        assert_eq!(client.ask("ROLE").elements()[0].text(), "master");
+    }
 }
 
 /// The script increments `n` until `stop` exists. It prints a line when it has begun, and the number of its errors at its end.

@@ -5,8 +5,10 @@ mod check;
 mod hosts;
 mod import;
 mod load;
+mod prefixes;
 mod rebalance;
 mod rotation;
+mod waits;
 mod walk;
 
 use dynomite_tests::resp::words;

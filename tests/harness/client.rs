@@ -43,6 +43,16 @@ impl Client {
         Client::try_connect(to).unwrap_or_else(|error| panic!("cannot connect to {to}: {error}"))
     }
 
+    /// Logs in if there is a password.
+    #[must_use]
+    #[track_caller]
+    pub fn logged_in(mut self, password: Option<&str>) -> Client {
+        if let Some(password) = password {
+            assert_eq!(self.call(["AUTH", password]), Value::ok());
+        }
+        self
+    }
+
     /// Connects like an event loop with edge-triggered polling. `here` and `is_silent` are not for such a client.
     #[track_caller]
     pub fn connect_nonblocking(to: SocketAddr) -> Client {

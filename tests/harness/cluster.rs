@@ -125,7 +125,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the cluster and waits until all nodes are connected. `None`: the datastore is not installed, which is
+    /// Starts the cluster and waits until it has settled. `None`: the datastore is not installed, which is
     /// reported.
     pub fn start(shape: Shape) -> Option<Cluster> {
         let places = places(&shape);
@@ -169,6 +169,7 @@ impl Cluster {
         }
         let cluster = Cluster { shape, members };
         cluster.until_connected();
+        cluster.until_settled();
         Some(cluster)
     }
 

@@ -26,6 +26,8 @@ pub struct Datastore {
     pub host: Host,
     /// The network namespace in which it runs, if not that of the test.
     pub netns: Option<Arc<Netns>>,
+    /// The password with which `client` logs in.
+    pub password: Option<String>,
     program: PathBuf,
     options: Vec<String>,
     directory: TempDir,
@@ -98,7 +100,7 @@ impl Datastore {
     ) -> Datastore {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let options = options.iter().map(ToString::to_string).collect();
-        let mut datastore = Datastore { kind, host, netns, program, options, directory, process: None };
+        let mut datastore = Datastore { kind, host, netns, password: None, program, options, directory, process: None };
         datastore.restart();
         datastore
     }
@@ -128,7 +130,7 @@ impl Datastore {
     /// Opens a connection that bypasses the node.
     #[track_caller]
     pub fn client(&self) -> Client {
-        within(self.netns.as_deref(), || Client::connect(self.address()))
+        within(self.netns.as_deref(), || Client::connect(self.address())).logged_in(self.password.as_deref())
     }
 
     pub fn process(&self) -> &Process {

@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use crate::address::{CLIENT_PORT, Host, PEER_PORT, STATS_PORT};
 use crate::client::Client;
 use crate::datastore::{Datastore, Kind};
+use crate::init_cluster::{INIT_PEER_PORT, InitFiles};
 use crate::need::target;
 use crate::netns::{Netns, within};
 use crate::process::Process;
@@ -39,6 +40,8 @@ pub struct NodeOptions {
     pub has_default_replication: bool,
     /// The network namespace in which it runs, if not that of the test.
     pub netns: Option<Arc<Netns>>,
+    /// The node runs by these files instead of `yaml`.
+    pub init: Option<InitFiles>,
 }
 
 impl NodeOptions {
@@ -67,6 +70,7 @@ impl NodeOptions {
             of_c: false,
             has_default_replication: false,
             netns: None,
+            init: None,
         }
     }
 
@@ -179,6 +183,9 @@ impl Node {
 
     /// Writes the current `settings` to the file, which the running node does not notice.
     pub fn write_configuration(&self) -> PathBuf {
+        if let Some(files) = &self.settings.init {
+            return files.configuration.clone();
+        }
         let conf = self.directory.path().join("node.yml");
         std::fs::write(&conf, self.settings.yaml()).expect("the configuration is written");
         conf
@@ -205,7 +212,7 @@ impl Node {
     }
 
     pub fn peer_address(&self) -> SocketAddr {
-        self.settings.host.port(PEER_PORT)
+        self.settings.host.port(if self.settings.init.is_some() { INIT_PEER_PORT } else { PEER_PORT })
     }
 
     pub fn stats_address(&self) -> SocketAddr {
@@ -214,7 +221,11 @@ impl Node {
 
     #[track_caller]
     pub fn client(&self) -> Client {
-        self.connect(self.address())
+        self.connect(self.address()).logged_in(self.password())
+    }
+
+    pub fn password(&self) -> Option<&str> {
+        self.settings.init.as_ref().map(|files| files.password.as_str())
     }
 
     /// Connects to one of its ports.

@@ -27,6 +27,7 @@ pub struct Workload {
     pub scripts: bool,
     /// Sometimes close the connection and reconnect, even in the middle of a pipeline.
     pub reconnect: bool,
+    pub password: Option<String>,
 }
 
 impl Workload {
@@ -41,6 +42,7 @@ impl Workload {
             many_keys: true,
             scripts: true,
             reconnect: true,
+            password: None,
         }
     }
 }
@@ -101,7 +103,7 @@ fn one_client(workload: &Workload, number: usize, address: SocketAddr) -> u64 {
 
 /// Sends pipelines over one connection. Every reply is read, so that the model knows what was executed.
 fn one_connection(workload: &Workload, model: &mut Model, address: SocketAddr, end: Instant) -> u64 {
-    let mut client = Client::connect(address);
+    let mut client = Client::connect(address).logged_in(workload.password.as_deref());
     let mut writer = client.writer();
     let (to_write, writes) = sync_channel::<(Vec<u8>, Vec<usize>)>(2);
     let (to_read, reads) = sync_channel::<Vec<Expected>>(4);

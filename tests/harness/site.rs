@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use crate::address::{CLIENT_PORT, DATASTORE_PORT, Host, STATS_PORT};
 use crate::node::dynomite;
 use crate::process::Process;
-use crate::{Client, Datastore, Kind, Value};
+use crate::{Client, Datastore, Kind, until};
 
 /// Returns a command of `dynomite` with the configuration of a node.
 pub fn command(file: &Path, line: &str) -> Command {
@@ -85,6 +85,13 @@ impl Site {
         Some(())
     }
 
+    /// The same, and waits until the cluster is healthy.
+    pub fn start_healthy(&mut self, hosts: &[Host]) -> Option<()> {
+        self.start(hosts)?;
+        run(&self.file(hosts[0]), "admin check --wait", 0);
+        Some(())
+    }
+
     pub fn start_node(&self, host: Host) -> Process {
         let file = self.file(host);
         Process::start(Command::new(dynomite()).arg("-c").arg(&file), &file.with_extension("log")).unwrap()
@@ -96,9 +103,12 @@ impl Site {
     }
 
     pub fn client(&self, host: Host) -> Client {
-        let mut client = Client::connect(host.port(CLIENT_PORT));
-        assert_eq!(client.call(["AUTH", &self.password()]), Value::ok());
-        client
+        let mut client = None;
+        until("the node listens", || {
+            client = Client::try_connect(host.port(CLIENT_PORT)).ok();
+            client.is_some()
+        });
+        client.expect("it is connected").logged_in(Some(&self.password()))
     }
 }
 

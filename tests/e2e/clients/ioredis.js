@@ -1,9 +1,10 @@
-// ioredis with its default settings: node ioredis.js HOST PORT. Every failure throws.
+// ioredis with its default settings: node ioredis.js HOST PORT [PASSWORD]. Every failure throws.
 const assert = require("node:assert");
 const { Redis } = require("ioredis");
 
 async function main() {
-  const options = { host: process.argv[2], port: Number(process.argv[3]), maxRetriesPerRequest: 1 };
+  const [host, port, password] = process.argv.slice(2);
+  const options = { host, port: Number(port), password, maxRetriesPerRequest: 1 };
   const client = new Redis(options);
   assert.strictEqual(await client.set("s", "hello"), "OK");
   assert.strictEqual(await client.get("s"), "hello");

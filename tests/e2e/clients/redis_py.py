@@ -1,11 +1,12 @@
-"""redis-py with its default settings: python3 redis_py.py HOST PORT. Whatever goes wrong raises."""
+"""redis-py with its default settings: python3 redis_py.py HOST PORT [PASSWORD]. Whatever goes wrong raises."""
 
 import sys
 import threading
 
 import redis
 
-client = redis.Redis(host=sys.argv[1], port=int(sys.argv[2]), socket_timeout=20)
+password = sys.argv[3] if len(sys.argv) > 3 else None
+client = redis.Redis(host=sys.argv[1], port=int(sys.argv[2]), password=password, socket_timeout=20)
 print("redis-py", redis.__version__)
 
 

@@ -12,6 +12,10 @@ const PUSHED: usize = 200;
 #[track_caller]
 fn check(shape: Shape, take: &str, end: &str) {
     let Some(cluster) = Cluster::start(shape.line("timeout: 5000")) else { return };
+    check_rival_pops(&cluster, take, end);
+}
+
+pub fn check_rival_pops(cluster: &Cluster, take: &str, end: &str) {
     let members = cluster.members.len();
     let taken: Vec<String> = std::thread::scope(|scope| {
         let takers: Vec<_> = (0..members)

@@ -72,14 +72,14 @@ fn keys() -> impl Iterator<Item = String> + Clone {
 }
 
 /// Clients of all nodes cache counters while others write them. A lost invalidation leaves an old value in a cache.
-fn caches_follow_writes(cluster: &Cluster) {
+pub fn check_counters(cluster: &Cluster, rounds: usize) {
     // In its first three seconds a node may pause to compare its keys with another replica, and gets no reports meanwhile.
     until("every node has settled", || cluster.members.iter().all(|member| member.node.stat("uptime") > 4));
     let (nodes, is_stopped) = (cluster.members.len(), AtomicBool::new(false));
     let mut caching: Vec<_> =
         (0..2 * nodes).map(|at| Caching::new(cluster.client(at / 2), ["", "bcast"][at % 2])).collect();
     let mut writers: Vec<_> = (0..nodes).map(|member| cluster.client(member)).collect();
-    for round in 1..=10 {
+    for round in 1..=rounds {
         is_stopped.store(false, Ordering::Relaxed);
         std::thread::scope(|scope| {
             let _stop = SetOnDrop(&is_stopped);
@@ -110,6 +110,10 @@ fn caches_follow_writes(cluster: &Cluster) {
         });
     }
     assert!(cluster.members.iter().all(|member| member.node.stat("cache_reads_uncovered") == 0));
+}
+
+fn caches_follow_writes(cluster: &Cluster) {
+    check_counters(cluster, 10);
 }
 
 #[test]
@@ -190,8 +194,34 @@ fn each_mode_hears_only_of_its_keys() {
 }
 
 #[test]
+fn the_permissions_of_the_default_user_do_not_limit_the_reports_between_nodes() {
+    for default in ["off", "on nopass ~none +ping"] {
+        let users = tempfile::NamedTempFile::new().unwrap();
+        let write = |rules| std::fs::write(&users, format!("user default {rules}\nuser app on >secret ~* +@all\n"));
+        write("on nopass +@all").unwrap();
+        let shape = Shape::redis(1, 1, 2).line(&format!("acl_file: {}", users.path().display()));
+        let Some(cluster) = Cluster::start(shape) else { return };
+        write(default).unwrap();
+        let [reader, mut writer] = [0, 1].map(|member| {
+            let mut client = cluster.client(member);
+            assert_eq!([client.ask("AUTH app secret"), client.ask("ACL LOAD")], [Value::ok(), Value::ok()]);
+            client
+        });
+        let mut caching = Caching::new(reader, "bcast");
+        for key in keys() {
+            assert_eq!(writer.ask(&format!("SET {key} v")), Value::ok());
+            caching.until_heard(&key);
+        }
+    }
+}
+
+#[test]
 fn a_client_reads_its_own_writes_and_hears_of_expiry_and_flushes() {
     let Some(cluster) = start(Shape::log(1, 2, 1)) else { return };
+    check_own_writes_expiry_and_flushes(&cluster);
+}
+
+pub fn check_own_writes_expiry_and_flushes(cluster: &Cluster) {
     let (mut caching, mut other) = (Caching::new(cluster.client(0), ""), cluster.client(1));
     for count in 1..=50 {
         caching.ask("INCR own");
@@ -208,6 +238,10 @@ fn a_client_reads_its_own_writes_and_hears_of_expiry_and_flushes() {
 #[test]
 fn a_client_with_resp2_hears_on_another_connection() {
     let Some(cluster) = start(Shape::log(1, 2, 1).line("workers: 4")) else { return };
+    check_redirection(&cluster);
+}
+
+pub fn check_redirection(cluster: &Cluster) {
     let (mut receiver, mut writer) = (cluster.client(0), cluster.client(1));
     let id = receiver.ask("CLIENT ID").integer().unwrap();
     receiver.ask("SUBSCRIBE __redis__:invalidate");

@@ -42,13 +42,20 @@ fn in_database(mut client: Client, number: u32) -> Client {
 }
 
 fn compare_with_redis(shape: Shape, has_log: bool) {
-    let (Some(cluster), Some(redis)) = (Cluster::start(shape.line("hash_tag: \"{}\"")), Datastore::redis()) else {
-        return;
-    };
+    let Some(cluster) = Cluster::start(shape.line("hash_tag: \"{}\"")) else { return };
     if has_log {
         cluster.until_led();
     }
-    let (mut random, mut clients) = (Random::from_seed(seed()), [redis.client(), cluster.client(0)]);
+    check_replies(&cluster);
+}
+
+pub fn check_replies(cluster: &Cluster) {
+    let password = cluster.members[0].node.password();
+    let Some(redis) = Datastore::start_with(Kind::Redis, &["--requirepass", password.unwrap_or_default()]) else {
+        return;
+    };
+    let (mut random, mut clients) =
+        (Random::from_seed(seed()), [redis.client().logged_in(password), cluster.client(0)]);
     clients.iter_mut().for_each(|client| assert_eq!(client.call(["FUNCTION", "LOAD", LIBRARY]).text(), "l"));
     for _ in 0..150 {
         let mut lines: Vec<String> = Vec::new();
@@ -65,6 +72,11 @@ fn compare_with_redis(shape: Shape, has_log: bool) {
                 _ => word.to_owned(),
             };
             lines.extend(entry.split(';').map(|line| line.split(' ').map(fill).collect::<Vec<_>>().join(" ")));
+            if entry == "RESET"
+                && let Some(password) = password
+            {
+                lines.extend(["GET n0".to_owned(), format!("AUTH {password}")]);
+            }
         }
         let [wanted, got] = clients.each_mut().map(|client| {
             client.send(&lines.iter().flat_map(|line| words(line)).collect::<Vec<u8>>());
@@ -137,7 +149,6 @@ fn a_rebuild_and_a_join_copy_every_database() {
 #[test]
 fn a_join_in_one_rack_moves_every_database_under_writes() {
     let Some(mut cluster) = Cluster::start(Shape::redis(1, 1, 2).line("enable_gossip: true")) else { return };
-    cluster.members.iter().for_each(|member| super::healing::until_confirmed(&member.node));
     fill(&cluster);
     let (mut client, mut count) = (in_database(cluster.client(0), 5), 0);
     let place = Placement { token: 1 << 30, ..cluster.members[0].place.clone() };
@@ -231,6 +242,6 @@ fn a_second_rack_copies_every_database_before_it_is_ready_also_after_a_kill() {
     until("the copy has begun", || datastore.ask("DBSIZE").integer() > Some(0));
     new.node.kill();
     new.node.launch();
-    until("it is ready", || new.node.try_stat("uptime").is_some() && new.node.get("/readyz").starts_with("OK"));
+    new.node.until_ready();
     assert_eq!(datastore.ask("DBSIZE"), Value::Integer(1000));
 }

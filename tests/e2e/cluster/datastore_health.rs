@@ -6,8 +6,6 @@ use dynomite_tests::cluster::{Member, places, settings};
 use dynomite_tests::resp::words;
 use dynomite_tests::{Client, Cluster, Datastore, Node, Shape, Value, until};
 
-use super::healing::until_confirmed;
-
 const KEYS: i64 = 2000;
 
 fn is_ready(node: &Node) -> bool {
@@ -17,7 +15,6 @@ fn is_ready(node: &Node) -> bool {
 /// Three racks whose datastores all have `k` with the value `old`.
 fn three_racks(lines: &[&str]) -> Option<Cluster> {
     let cluster = Cluster::start(lines.iter().fold(Shape::redis(1, 3, 1), |shape, line| shape.line(line)))?;
-    cluster.members.iter().for_each(|member| until_confirmed(&member.node));
     let line = (1..KEYS).fold("MSET k old".to_owned(), |line, key| line + &format!(" {key} {key}"));
     for mut datastore in cluster.datastores() {
         assert_eq!(datastore.ask(&line), Value::ok());
@@ -208,6 +205,6 @@ fn keys_of_a_neighbour_are_no_sign_of_a_loss() {
     assert_eq!(first.client().ask("SET k v"), Value::ok());
     let _neighbour = Node::start(settings(&shape, &places[0], &places, Some(&first)));
     let node = Node::start(settings(&shape, &places[1], &places, Some(&second)));
-    until_confirmed(&node);
+    node.until_confirmed();
     assert!(!node.log().contains("has no data"), "{}", node.log());
 }

@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use dynomite_tests::address::PEER_PORT;
 use dynomite_tests::cluster::{places, settings};
 use dynomite_tests::peer::{EXECUTE, REPLY};
-use dynomite_tests::{Datastore, Node, Shape, Value, until};
+use dynomite_tests::{Datastore, Node, Shape, Value};
 
 /// Answers as a node of that release does whose datastore is empty. It ignores the kinds of messages that it does not know.
 fn serve(mut stream: TcpStream) -> Option<()> {
@@ -38,7 +38,7 @@ fn a_node_does_not_wait_for_hints_of_a_release_that_keeps_none() {
     let old = TcpListener::bind(places[1].host.port(PEER_PORT)).expect("the address is free");
     std::thread::spawn(move || old.incoming().flatten().for_each(|stream| _ = std::thread::spawn(|| serve(stream))));
     let node = Node::start(settings(&shape, &places[0], &places, Some(&datastore)));
-    until("the node is ready", || node.get("/readyz").starts_with("OK"));
+    node.until_ready();
     assert!(!node.log().contains("although it may lack writes"), "{}", node.log());
     assert_eq!(node.client().ask("GET k"), Value::Null);
 }

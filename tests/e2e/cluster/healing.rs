@@ -3,10 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use dynomite_tests::peer::{EXECUTE, message};
-use dynomite_tests::resp::words;
 use dynomite_tests::until::{holds_within, until_above};
-use dynomite_tests::{Client, Cluster, Node, Random, SetOnDrop, Shape, Value, random, until};
+use dynomite_tests::{Client, Cluster, Random, SetOnDrop, Shape, Value, random, until};
 
 /// Each writer has its own keys: concurrent writes of two clients may end differently on two replicas.
 fn write(random: &mut Random, writer: usize) -> String {
@@ -524,21 +522,10 @@ fn a_rebuild_goes_on_after_a_crash() {
     until("it is complete", || content(&mut datastores[2]) == content(&mut datastores[0]));
 }
 
-/// Waits until a node has checked its datastore, and has asked all members for their hints.
-pub fn until_confirmed(node: &Node) {
-    let mut peer = Client::connect(node.peer_address());
-    until("the node has asked all members", || {
-        peer.send(&message(EXECUTE, 1, true, &words("DYNO_HINTS dc rack 0 confirmed")));
-        peer.message().payload == Value::Integer(1)
-    });
-}
-
 /// The only hint for the second node is at the first one, which is down.
 #[test]
 fn a_replica_that_could_not_ask_all_members_is_the_last_source() {
     let Some(mut cluster) = Cluster::start(Shape::redis(1, 4, 1).line("compare_percent: 0")) else { return };
-    // A node whose first check overlapped these writes would take its datastore for one that has lost them.
-    cluster.members.iter().for_each(|member| until_confirmed(&member.node));
     let mut datastores = cluster.datastores();
     for datastore in &mut datastores {
         datastore.ask("SET n 0");

@@ -117,6 +117,10 @@ fn a_blocked_client_keeps_waiting_when_the_leader_dies() {
 #[test]
 fn a_client_that_has_left_takes_no_element() {
     let Some((cluster, _)) = start(Shape::log(1, 2, 2)) else { return };
+    check_clients_that_leave(&cluster);
+}
+
+pub fn check_clients_that_leave(cluster: &Cluster) {
     for member in 0..4 {
         let (mut waiter, mut other) = (cluster.client(member), cluster.client(member));
         let id = waiter.ask("CLIENT ID").integer().unwrap();
@@ -157,6 +161,10 @@ fn a_pipeline_keeps_its_order_across_shards_and_ways() {
 #[test]
 fn of_two_watching_transactions_one_fails() {
     let Some((cluster, _)) = start(at_quorum(Shape::log(1, 3, 1))) else { return };
+    check_rival_watches(&cluster);
+}
+
+pub fn check_rival_watches(cluster: &Cluster) {
     let mut clients = [cluster.client(1), cluster.client(2)];
     for client in &mut clients {
         assert_eq!([client.ask("WATCH k"), client.ask("MULTI")], [Value::ok(), Value::ok()]);

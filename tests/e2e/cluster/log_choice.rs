@@ -26,7 +26,7 @@ pub fn state(node: &Node) -> String {
 fn until_plain<'a>(members: impl IntoIterator<Item = &'a Member>) {
     for Member { node, .. } in members {
         until("the node has left the log", || state(node).starts_with("off, because"));
-        until("the node is ready", || node.get("/readyz").starts_with("OK"));
+        node.until_ready();
     }
 }
 
@@ -123,7 +123,7 @@ fn clients_keep_waiting_and_counting_while_the_cluster_changes_to_the_log() {
     assert_eq!(watcher.ask("XGROUP CREATE stream g $ MKSTREAM"), Value::ok());
     while_counting(&mut cluster, &[0, 1, 2, 3], |cluster| {
         restart_as_auto(&mut cluster.members[5].node);
-        until("the node is ready", || cluster.members[5].node.get("/readyz").starts_with("OK"));
+        cluster.members[5].node.until_ready();
         let lines = ["BLPOP queue 0", "BLMOVE ring ring LEFT LEFT 50", "XREADGROUP GROUP g c BLOCK 0 STREAMS stream >"];
         waiters.iter_mut().zip(lines).for_each(|(waiter, line)| waiter.send(&[words(line), words("PING")].concat()));
         assert_eq!(watcher.ask("WATCH w"), Value::ok());
@@ -189,7 +189,7 @@ fn a_datastore_that_restarts_after_the_change_to_the_log_is_rebuilt() {
     cluster.until_led();
     cluster.members[1].datastore.as_mut().unwrap().restart();
     cluster.until_equal();
-    until("the node is ready", || cluster.members[1].node.get("/readyz").starts_with("OK"));
+    cluster.members[1].node.until_ready();
 }
 
 #[test]
@@ -327,24 +327,6 @@ fn the_writes_that_one_replica_has_alone_survive_the_end_of_the_log() {
 }
 
 #[test]
-fn a_log_is_not_used_again_after_an_earlier_release_has_run() {
-    let directory = tempfile::tempdir().unwrap();
-    let shape = Shape::log(1, 2, 1).line(&format!("hints_directory: {}", directory.path().display()));
-    let Some(mut cluster) = start(shape) else { return };
-    for stays in [true, false] {
-        cluster.members.iter_mut().for_each(|member| assert_eq!(member.node.stop(), Some(0)));
-        // Such a release writes the hints file at its start.
-        for entry in directory.path().read_dir().unwrap().flatten().filter(|_| !stays) {
-            if entry.file_name().to_string_lossy().starts_with("hints-") {
-                std::fs::write(entry.path(), std::fs::read(entry.path()).unwrap()).unwrap();
-            }
-        }
-        cluster.members.iter_mut().for_each(|member| member.node.restart());
-        if stays { _ = cluster.until_led() } else { until_plain(&cluster.members) }
-    }
-}
-
-#[test]
 fn the_log_stays_when_a_node_is_replaced_at_another_address() {
     let Some(mut cluster) = start(gossiping(2, 2)) else { return };
     assert_eq!(cluster.client(0).ask("MSET a 1 b 2 c 3 d 4"), Value::ok());
@@ -369,7 +351,7 @@ fn a_rack_with_the_same_tokens_joins_and_leaves_the_log() {
     let Some(mut cluster) = start(gossiping(3, 1)) else { return };
     while_counting(&mut cluster, &[0, 1, 2], |cluster| {
         let node = add(cluster, (3, u32::MAX), Datastore::redis().unwrap());
-        until("the new node is ready", || node.get("/readyz").starts_with("OK"));
+        node.until_ready();
     });
     cluster.until_equal();
     let leader = cluster.until_led();

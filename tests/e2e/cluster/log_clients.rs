@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use dynomite_tests::datastore::with_newer;
+pub use dynomite_tests::preconditions::info;
 use dynomite_tests::resp::words;
 use dynomite_tests::{Client, Cluster, Shape, Value, until};
 
@@ -10,21 +11,6 @@ use super::log_choice::start;
 
 pub fn at_level(shape: Shape, level: &str) -> Shape {
     shape.line(&format!("read_consistency: {level}")).line(&format!("write_consistency: {level}"))
-}
-
-pub fn info(client: &mut Client, field: &str) -> i64 {
-    let info = client.ask("INFO").text();
-    let value = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok());
-    value.unwrap_or_else(|| panic!("no {field} in {info}"))
-}
-
-/// Returns a client of this member that is blocked in this command.
-fn blocked(cluster: &Cluster, member: usize, line: &str) -> Client {
-    let (mut client, mut other) = (cluster.client(member), cluster.client(member));
-    let before = info(&mut other, "blocked_clients");
-    client.send(&words(line));
-    until("the client is blocked", || info(&mut other, "blocked_clients") > before);
-    client
 }
 
 fn pipeline(client: &mut Client, lines: &[&str]) -> Vec<Value> {
@@ -39,36 +25,41 @@ fn the_waiters_of_a_node_are_served_in_order_and_before_its_later_pops() {
             return;
         };
         cluster.until_led();
-        for member in 0..cluster.members.len() {
-            let mut pusher = cluster.client(member);
-            for round in 0..10 {
-                let mut waiters = [0, 1].map(|_| blocked(&cluster, member, "BLPOP {q} 0"));
-                let replies = pipeline(&mut pusher, &["RPUSH {q} a b c", "LPOP {q}", "LPOP {q}"]);
-                assert_eq!(replies, [Value::Integer(3), Value::bulk("c"), Value::Null], "{level} {member} {round}");
-                assert_eq!(waiters.each_mut().map(|waiter| waiter.reply().elements()[1].text()), ["a", "b"]);
-            }
-            let lines = ["BLPOP {q}other {q} 0", "BLPOP {q} 0", "BLPOP {q} 0", "BLPOP {q}other {q} 0"];
-            let mut waiters = lines.map(|line| blocked(&cluster, member, line));
-            // The first attempts of the waiters have ended before this reply.
-            assert_eq!(pusher.ask("LPOP {q}"), Value::Null);
-            assert_eq!(pusher.ask("RPUSH {q} a b c d"), Value::Integer(4));
-            assert_eq!(waiters.each_mut().map(|waiter| waiter.reply().elements()[1].text()), ["a", "b", "c", "d"]);
-            let mut waiter = blocked(&cluster, member, "BZPOPMIN {q}z 0");
-            assert_eq!(pipeline(&mut pusher, &["ZADD {q}z 1 m", "ZPOPMIN {q}z"])[1], Value::Array(Vec::new()));
-            assert_eq!(waiter.reply().elements()[1].text(), "m");
+        println!("{level}, {nodes} nodes in each rack");
+        check_order_of_waiters(&cluster);
+    }
+}
 
-            assert_eq!(pusher.ask("SET {q}d x"), Value::ok());
-            let mut mover = blocked(&cluster, member, "BLMOVE {q} {q}d LEFT LEFT 0");
-            let mut popper = blocked(&cluster, member, "BLPOP {q} 0");
-            assert_eq!(cluster.client(0).ask("RPUSH {q} e"), Value::Integer(1));
-            assert!(mover.reply().text().starts_with("WRONGTYPE"));
-            assert_eq!(popper.reply().elements()[1].text(), "e");
-
-            // A key of another type wakes nobody.
-            let mut waiter = blocked(&cluster, member, "BLPOP {q} 0");
-            pipeline(&mut pusher, &["SET {q} x", "GET {q}", "DEL {q}", "RPUSH {q} f"]);
-            assert_eq!(waiter.reply().elements()[1].text(), "f");
+pub fn check_order_of_waiters(cluster: &Cluster) {
+    for member in 0..cluster.members.len() {
+        let mut pusher = cluster.client(member);
+        for round in 0..10 {
+            let mut waiters = [0, 1].map(|_| cluster.members[member].node.blocked_client("BLPOP {q} 0"));
+            let replies = pipeline(&mut pusher, &["RPUSH {q} a b c", "LPOP {q}", "LPOP {q}"]);
+            assert_eq!(replies, [Value::Integer(3), Value::bulk("c"), Value::Null], "{member} {round}");
+            assert_eq!(waiters.each_mut().map(|waiter| waiter.reply().elements()[1].text()), ["a", "b"]);
         }
+        let lines = ["BLPOP {q}other {q} 0", "BLPOP {q} 0", "BLPOP {q} 0", "BLPOP {q}other {q} 0"];
+        let mut waiters = lines.map(|line| cluster.members[member].node.blocked_client(line));
+        // The first attempts of the waiters have ended before this reply.
+        assert_eq!(pusher.ask("LPOP {q}"), Value::Null);
+        assert_eq!(pusher.ask("RPUSH {q} a b c d"), Value::Integer(4));
+        assert_eq!(waiters.each_mut().map(|waiter| waiter.reply().elements()[1].text()), ["a", "b", "c", "d"]);
+        let mut waiter = cluster.members[member].node.blocked_client("BZPOPMIN {q}z 0");
+        assert_eq!(pipeline(&mut pusher, &["ZADD {q}z 1 m", "ZPOPMIN {q}z"])[1], Value::Array(Vec::new()));
+        assert_eq!(waiter.reply().elements()[1].text(), "m");
+
+        assert_eq!(pusher.ask("SET {q}d x"), Value::ok());
+        let mut mover = cluster.members[member].node.blocked_client("BLMOVE {q} {q}d LEFT LEFT 0");
+        let mut popper = cluster.members[member].node.blocked_client("BLPOP {q} 0");
+        assert_eq!(cluster.client(0).ask("RPUSH {q} e"), Value::Integer(1));
+        assert!(mover.reply().text().starts_with("WRONGTYPE"));
+        assert_eq!(popper.reply().elements()[1].text(), "e");
+
+        // A key of another type wakes nobody.
+        let mut waiter = cluster.members[member].node.blocked_client("BLPOP {q} 0");
+        pipeline(&mut pusher, &["SET {q} x", "GET {q}", "DEL {q}", "RPUSH {q} f"]);
+        assert_eq!(waiter.reply().elements()[1].text(), "f");
     }
 }
 
@@ -200,5 +191,43 @@ fn a_blocked_client_waits_on_through_a_restart_of_its_node() {
         cluster.until_led();
         assert_eq!(cluster.client(0).ask(&format!("RPUSH queue {round}")), Value::Integer(1));
         assert_eq!(blocked.reply().elements().last().map(Value::text), Some(round.to_string()));
+    }
+}
+
+/// XREAD waits at a datastore, which belongs to another node for half of the members.
+pub fn check_stream_readers(cluster: &Cluster) {
+    assert_eq!(cluster.client(0).ask("XGROUP CREATE s g $ MKSTREAM"), Value::ok());
+    for (last, node) in cluster.members.iter().map(|member| &member.node).enumerate() {
+        let (mut reader, mut other) = (node.client(), node.client());
+        let id = reader.ask("CLIENT ID").text();
+        let mut consumer = node.blocked_client("XREADGROUP GROUP g c BLOCK 0 STREAMS s >");
+        let read = words(&format!("XREAD BLOCK 0 STREAMS s {last}"));
+        reader.send(&read);
+        until("it is unblocked", || other.ask(&format!("CLIENT UNBLOCK {id}")) == Value::Integer(1));
+        assert_eq!(reader.reply(), Value::Null);
+        reader.send(&read);
+        let entry = other.ask(&format!("XADD s {} f v", last + 1));
+        for reply in [reader.reply(), consumer.reply()] {
+            assert_eq!(reply.elements()[0].elements()[1].elements()[0].elements()[0], entry);
+        }
+    }
+}
+
+pub fn check_wait(cluster: &Cluster) {
+    for member in &cluster.members {
+        let replies = pipeline(&mut member.node.client(), &["MSET foo 1 bar 2", "WAIT 2 0"]);
+        assert_eq!(replies, [Value::ok(), Value::Integer(2)]);
+    }
+}
+
+/// A script that one node has loaded runs at the owners of its keys, through every node.
+pub fn check_digests(cluster: &Cluster) {
+    let digest = cluster.client(0).call(["SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])"]).text();
+    for (count, member) in (1..).zip(&cluster.members) {
+        let mut client = member.node.client();
+        assert_eq!(client.call(["SCRIPT", "EXISTS", &digest]).elements(), [Value::Integer(1)]);
+        for key in ["foo", "bar"] {
+            assert_eq!(client.call(["EVALSHA", &digest, "1", key]), Value::Integer(count));
+        }
     }
 }

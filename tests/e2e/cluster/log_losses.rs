@@ -9,9 +9,7 @@ use super::status::admin;
 
 /// Returns a cluster that uses the newest version of the log.
 pub fn start_newest(shape: Shape) -> Option<Cluster> {
-    let cluster = start(shape.line("write_consistency: dc_quorum"))?;
-    until("the version is raised", || all(&cluster, "version") == all(&cluster, "version_max"));
-    Some(cluster)
+    start(shape.line("write_consistency: dc_quorum"))
 }
 
 fn all(cluster: &Cluster, name: &str) -> Vec<Option<u64>> {

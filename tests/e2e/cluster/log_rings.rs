@@ -117,7 +117,7 @@ fn racks_grow_one_after_the_other_while_clients_count_and_wait() {
     while_counting(&mut cluster, &[0, 1], |cluster| {
         for place in [(1, QUARTER), (0, 2 * QUARTER)] {
             let node = add(cluster, place, Datastore::redis().unwrap());
-            until("the new node is ready", || node.get("/readyz").starts_with("OK"));
+            node.until_ready();
         }
     });
     for (number, waiter) in waiters.iter_mut().enumerate() {
@@ -195,7 +195,7 @@ fn the_first_node_of_a_new_rack_serves_alone_and_passes_keys_on_to_the_second() 
     fill(&cluster);
     for token in [u32::MAX, u32::MAX / 2] {
         let node = add(&mut cluster, (2, token), Datastore::redis().unwrap());
-        until("the new node is ready", || node.get("/readyz").starts_with("OK"));
+        node.until_ready();
         assert_eq!(until_placed(&cluster), 200);
     }
     assert_log_has_stayed(&cluster);
@@ -226,7 +226,7 @@ fn the_only_rack_grows_with_the_log() {
     fill(&cluster);
     while_counting(&mut cluster, &[0], |cluster| {
         let node = add(cluster, (0, 3 * QUARTER), Datastore::redis().unwrap());
-        until("it is ready", || node.get("/readyz").starts_with("OK"));
+        node.until_ready();
     });
     until_placed(&cluster);
     let mut client = cluster.client(1);

@@ -14,7 +14,7 @@ fn count(client: &mut Client, command: usize) -> Option<i64> {
     }
 }
 
-fn check_each_write(cluster: &Cluster) {
+pub fn check_each_write(cluster: &Cluster) {
     let nodes = cluster.members.len();
     let mut clients: Vec<_> = (0..nodes).map(|at| cluster.client(at)).collect();
     for number in 0..3 * nodes * nodes {

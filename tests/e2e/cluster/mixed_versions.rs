@@ -65,7 +65,7 @@ fn check_join(shape: fn(usize, usize, usize) -> Shape, pairs: &[(usize, usize)])
         let (expected, node) = (content(&mut datastores[0], has_deadlines), &cluster.members[1].node);
         node.post("/v1/join");
         until(&format!("{pair:?} are equal"), || content(&mut datastores[1], has_deadlines) == expected);
-        until("the node is ready", || node.get("/readyz").starts_with("OK"));
+        node.until_ready();
         assert_eq!(foreign.ask("DBSIZE"), Value::Integer((from == to).into()));
     }
 }

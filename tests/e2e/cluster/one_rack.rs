@@ -14,8 +14,6 @@ const KEYS: usize = 40;
 
 fn cluster(keys: usize) -> Option<Cluster> {
     let cluster = Cluster::start(Shape::redis(1, 1, 2).line("enable_gossip: true").line("workers: 2"))?;
-    // A node whose first check overlapped the writes would take its datastore for one that has lost them.
-    cluster.members.iter().for_each(|member| super::healing::until_confirmed(&member.node));
     set_keys(&cluster, keys);
     Some(cluster)
 }

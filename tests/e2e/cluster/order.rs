@@ -5,8 +5,13 @@ use dynomite_tests::{Cluster, Shape, random};
 
 fn check(shape: Shape) {
     let Some(cluster) = Cluster::start(shape) else { return };
+    check_replies(&cluster);
+}
+
+pub fn check_replies(cluster: &Cluster) {
     let nodes = cluster.members.len();
-    let workload = Workload { time: random::seconds(3), private: false, ..Workload::new(random::seed()) };
+    let password = cluster.members[0].node.password().map(str::to_owned);
+    let workload = Workload { time: random::seconds(3), password, private: false, ..Workload::new(random::seed()) };
     let checked = run(&workload, |client| cluster.members[client % nodes].node.address());
     assert!(checked > 1_000, "only {checked} replies were checked");
 }

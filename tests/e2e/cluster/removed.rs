@@ -152,8 +152,6 @@ fn a_removed_host_whose_datastore_saves_nothing_stays_outside_when_it_restarts()
     let without_files = at_quorum(Shape::redis(1, 3, 1)).line("enable_gossip: true").line("fill_empty_datastore: true");
     for shape in [three_racks("log", &directory), without_files] {
         let Some(mut cluster) = Cluster::start(shape) else { return };
-        // A node that is still joining would lose its only source.
-        until("all have joined", || cluster.members.iter().all(|one| one.node.get("/v1/state").contains("NORMAL")));
         set_keys(&cluster.members[0].node, "v");
         assert!(cluster.members[2].node.post("/v1/readmit").contains("no removal"));
         lose_last(&mut cluster);

@@ -19,20 +19,24 @@ fn queued() -> Value {
 fn every_replica_executes_a_transaction() {
     for shape in [Shape::redis(1, 3, 1), Shape::redis(2, 2, 2).line("hash_tag: '{}'")] {
         let Some(cluster) = Cluster::start(shape.line("write_consistency: dc_safe_quorum")) else { return };
-        for member in 0..cluster.members.len() {
-            let (counter, list) = (format!("{{t}}:n{member}"), format!("{{t}}:l{member}"));
-            let lines =
-                ["MULTI", &format!("INCR {counter}"), &format!("RPUSH {list} a b"), &format!("GET {counter}"), "EXEC"];
-            let replies = ask_all(&cluster, member, lines);
-            let result = Value::Array(vec![Value::Integer(1), Value::Integer(2), Value::bulk("1")]);
-            assert_eq!(replies, [Value::ok(), queued(), queued(), queued(), result]);
-            let mut datastores = cluster.datastores();
-            for owner in cluster.owners("t") {
-                until("a replica has executed it", || {
-                    datastores[owner].ask(&format!("GET {counter}")) == Value::bulk("1")
-                        && datastores[owner].ask(&format!("LLEN {list}")) == Value::Integer(2)
-                });
-            }
+        check_execution(&cluster);
+    }
+}
+
+pub fn check_execution(cluster: &Cluster) {
+    for member in 0..cluster.members.len() {
+        let (counter, list) = (format!("{{t}}:n{member}"), format!("{{t}}:l{member}"));
+        let lines =
+            ["MULTI", &format!("INCR {counter}"), &format!("RPUSH {list} a b"), &format!("GET {counter}"), "EXEC"];
+        let replies = ask_all(cluster, member, lines);
+        let result = Value::Array(vec![Value::Integer(1), Value::Integer(2), Value::bulk("1")]);
+        assert_eq!(replies, [Value::ok(), queued(), queued(), queued(), result]);
+        let mut datastores = cluster.datastores();
+        for owner in cluster.owners("t") {
+            until("a replica has executed it", || {
+                datastores[owner].ask(&format!("GET {counter}")) == Value::bulk("1")
+                    && datastores[owner].ask(&format!("LLEN {list}")) == Value::Integer(2)
+            });
         }
     }
 }
@@ -41,30 +45,34 @@ fn every_replica_executes_a_transaction() {
 fn a_transaction_whose_watched_key_has_changed_is_executed_nowhere() {
     for shape in [Shape::redis(1, 3, 1), Shape::redis(1, 2, 2).line("hash_tag: '{}'")] {
         let Some(cluster) = Cluster::start(shape.line("write_consistency: dc_safe_quorum")) else { return };
-        let mut datastores = cluster.datastores();
-        let owners = cluster.owners("k");
-        // Plain replication does not order the writes of two nodes, so each write reaches all replicas before the next one.
-        let mut await_value = |value: &str| {
-            for owner in &owners {
-                until("all replicas follow", || datastores[*owner].ask("GET {k}1") == Value::bulk(value));
+        check_changed_watches(&cluster);
+    }
+}
+
+pub fn check_changed_watches(cluster: &Cluster) {
+    let mut datastores = cluster.datastores();
+    let owners = cluster.owners("k");
+    // Plain replication does not order the writes of two nodes, so each write reaches all replicas before the next one.
+    let mut await_value = |value: &str| {
+        for owner in &owners {
+            until("all replicas follow", || datastores[*owner].ask("GET {k}1") == Value::bulk(value));
+        }
+    };
+    for member in 0..cluster.members.len() {
+        let mut client = cluster.client(member);
+        assert!(!client.ask("HELLO 3").is_error());
+        assert_eq!(client.ask("SET {k}1 1"), Value::ok());
+        await_value("1");
+        let executed = |value: &str| Value::Array(vec![Value::ok(), Value::bulk(value)]);
+        for (is_changed, result) in [(true, Value::Null), (false, executed("3"))] {
+            assert_eq!(client.ask("WATCH {k}1"), Value::ok());
+            if is_changed {
+                assert_eq!(cluster.client(0).ask("SET {k}1 2"), Value::ok());
+                await_value("2");
             }
-        };
-        for member in 0..cluster.members.len() {
-            let mut client = cluster.client(member);
-            assert!(!client.ask("HELLO 3").is_error());
-            assert_eq!(client.ask("SET {k}1 1"), Value::ok());
-            await_value("1");
-            let executed = |value: &str| Value::Array(vec![Value::ok(), Value::bulk(value)]);
-            for (is_changed, result) in [(true, Value::Null), (false, executed("3"))] {
-                assert_eq!(client.ask("WATCH {k}1"), Value::ok());
-                if is_changed {
-                    assert_eq!(cluster.client(0).ask("SET {k}1 2"), Value::ok());
-                    await_value("2");
-                }
-                let replies = ["MULTI", "SET {k}1 3", "GET {k}1", "EXEC"].map(|line| client.ask(line));
-                assert_eq!(replies, [Value::ok(), queued(), queued(), result], "member {member}");
-                await_value(if is_changed { "2" } else { "3" });
-            }
+            let replies = ["MULTI", "SET {k}1 3", "GET {k}1", "EXEC"].map(|line| client.ask(line));
+            assert_eq!(replies, [Value::ok(), queued(), queued(), result], "member {member}");
+            await_value(if is_changed { "2" } else { "3" });
         }
     }
 }
@@ -72,13 +80,18 @@ fn a_transaction_whose_watched_key_has_changed_is_executed_nowhere() {
 #[test]
 fn a_message_reaches_the_subscribers_of_every_node() {
     let Some(cluster) = Cluster::start(Shape::redis(2, 2, 1)) else { return };
+    check_messages(&cluster);
+}
+
+pub fn check_messages(cluster: &Cluster) {
     let mut subscribers: Vec<_> = (0..cluster.members.len()).map(|member| cluster.client(member)).collect();
     let words = |words: [&str; 3]| Value::Array(words.map(Value::bulk).into());
     for subscriber in &mut subscribers {
         let confirmed = Value::Array(vec![Value::bulk("subscribe"), Value::bulk("news"), Value::Integer(1)]);
         assert_eq!(subscriber.ask("SUBSCRIBE news"), confirmed);
     }
-    let subscribed = [Value::bulk("news"), Value::Integer(4), Value::bulk("none"), Value::Integer(0)];
+    let subscribed =
+        [Value::bulk("news"), Value::Integer(subscribers.len() as i64), Value::bulk("none"), Value::Integer(0)];
     assert_eq!(cluster.client(1).ask("PUBSUB NUMSUB news none"), Value::Array(subscribed.into()));
     assert_eq!(cluster.client(2).ask("PUBSUB CHANNELS n*"), Value::Array(vec![Value::bulk("news")]));
     assert_eq!(cluster.client(3).ask("PUBSUB NUMPAT"), Value::Integer(0));
@@ -115,8 +128,6 @@ fn transactions_of_all_nodes_come_one_after_another() {
     const TIMES: usize = 100;
     for shape in [Shape::redis(1, 3, 1), Shape::redis(1, 2, 2).line("hash_tag: '{}'")] {
         let Some(cluster) = Cluster::start(shape.line("timeout: 5000")) else { return };
-        // A node whose first check overlapped the writes would copy their keys while the transactions run.
-        cluster.members.iter().for_each(|member| super::healing::until_confirmed(&member.node));
         let (cluster, members) = (&cluster, cluster.members.len());
         let elements: Vec<String> = (0..members * TIMES).map(|n| n.to_string()).collect();
         cluster.client(0).ask(&format!("RPUSH {{c}}l {}", elements.join(" ")));

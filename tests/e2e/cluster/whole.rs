@@ -24,6 +24,10 @@ fn scan(client: &mut Client, options: &str) -> Vec<String> {
 #[test]
 fn all_keys_are_found_through_any_node() {
     let Some(cluster) = start(&["write_consistency: dc_safe_quorum"]) else { return };
+    check_listings(&cluster);
+}
+
+pub fn check_listings(cluster: &Cluster) {
     let mut client = cluster.client(0);
     let mut keys: Vec<String> = (0..300).map(|n| format!("key:{n}")).collect();
     keys.sort();
@@ -126,8 +130,12 @@ fn scripts_without_keys_write_everywhere_or_nowhere() {
 
 #[test]
 fn keys_of_different_owners_are_refused_by_the_commands_name() {
-    let advice = "a hash_tag keeps them together, and so does a common prefix in the hash_prefixes of a new cluster";
     let Some(cluster) = start(&[]) else { return };
+    check_different_owners(&cluster);
+}
+
+pub fn check_different_owners(cluster: &Cluster) {
+    let advice = "a hash_tag keeps them together, and so does a common prefix in the hash_prefixes of a new cluster";
     let mut client = cluster.client(0);
     // `foo` and `bar` are on different nodes.
     assert_ne!(cluster.owners("foo"), cluster.owners("bar"));

@@ -9,8 +9,13 @@ use super::{Subject, Words, answers_alike};
 
 const ROUNDS: usize = 8;
 
-const CLUSTER: Subject =
-    Subject { includes: is_included, may_queue: has_first_key, as_executed: with_exact_limit, has_replicas: true };
+const CLUSTER: Subject = Subject {
+    includes: is_included,
+    commands_min: 200,
+    may_queue: has_first_key,
+    as_executed: with_exact_limit,
+    has_replicas: true,
+};
 
 /// A cluster refuses these, or answers them in another way than one Redis.
 fn is_included(name: &str) -> bool {
@@ -89,6 +94,23 @@ fn every_write_has_the_same_effect_on_all_replicas_at_a_quorum_in_resp3() {
 #[test]
 fn every_write_has_the_same_effect_on_all_replicas_of_newer_datastores() {
     with_newer(|| [("dc_one", 2), ("dc_quorum", 3)].into_iter().for_each(|(level, version)| check(level, version)));
+}
+
+/// The patterns of SORT name further keys.
+fn has_one_key(name: &str) -> bool {
+    !name.starts_with("sort") && commands(Protocol::Resp).any(|row| row.name == name && matches!(row.keys, Keys::At(_)))
+}
+
+/// The commands that need all their keys at one owner are left out.
+#[test]
+fn the_cluster_from_init_answers_as_one_redis() {
+    const SPLIT: [&str; 9] = ["mget", "mset", "del", "unlink", "exists", "touch", "keys", "flushall", "flushdb"];
+    let Some(cluster) = Cluster::from_init() else { return };
+    let includes = |name: &str| is_included(name) && has_one_key(name) || SPLIT.contains(&name);
+    let subject = Subject { includes, commands_min: 120, may_queue: has_one_key, ..CLUSTER };
+    for (member, version) in [(0, 2), (3, 3)] {
+        answers_alike(cluster.client(member), version, ROUNDS / 2, subject, |_| cluster.until_equal());
+    }
 }
 
 /// The cache of PFCOUNT differs between replicas. It must change no count, and no key that is computed from it.

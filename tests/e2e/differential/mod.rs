@@ -67,6 +67,8 @@ const START: &[&str] = &[
 struct Subject {
     /// The commands that are compared.
     includes: fn(&str) -> bool,
+    /// More than so many commands must be compared.
+    commands_min: usize,
     /// The commands that the node serves between MULTI and EXEC.
     may_queue: fn(&str) -> bool,
     /// Changes a request for the direct Redis where the node is documented to execute another one.
@@ -75,8 +77,13 @@ struct Subject {
     has_replicas: bool,
 }
 
-const ONE_NODE: Subject =
-    Subject { includes: |_| true, may_queue: |_| true, as_executed: Words::clone, has_replicas: false };
+const ONE_NODE: Subject = Subject {
+    includes: |_| true,
+    commands_min: 200,
+    may_queue: |_| true,
+    as_executed: Words::clone,
+    has_replicas: false,
+};
 
 struct Pair {
     arguments: Arguments,
@@ -136,7 +143,7 @@ fn answers_alike(
     // COMMAND lists the learned ones in a random order, which the seed would not repeat.
     rows.sort_unstable();
     rows.retain(|name| pair.arguments.knows(name) && (subject.includes)(name));
-    assert!(rows.len() > 200, "only {} commands are compared", rows.len());
+    assert!(rows.len() > subject.commands_min, "only {} commands are compared", rows.len());
     let seldom = |routing| matches!(routing, Routing::Stateful(Stateful::Blocking));
     let mut seldom: Vec<_> = COMMANDS.iter().filter(|row| seldom(row.routing)).map(|row| row.name).collect();
     seldom.extend(["flushall", "flushdb", "script flush", "function flush", "function delete"]);

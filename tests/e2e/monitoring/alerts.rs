@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dynomite_tests::address::Host;
-use dynomite_tests::cluster::Member;
 use dynomite_tests::site::{command, run};
 use dynomite_tests::until::holds_within;
 use dynomite_tests::{Cluster, Datastore, SetOnDrop, Shape, Value, need, until};
@@ -139,8 +138,6 @@ fn a_long_outage_raises_the_alerts_for_lag_room_overflow_and_doubt() {
     let (mut client, file) = (cluster.client(leader), cluster.members[leader].node.write_configuration());
     assert_eq!(client.ask("SET first 1"), Value::ok());
     cluster.until_equal();
-    let has_files = |member: &Member| member.node.has_newest_log();
-    until("the log has the version with files for an outage", || cluster.members.iter().all(has_files));
     cluster.members[absent].node.kill();
     let survivors = [leader, follower].map(|at| cluster.members[at].node.stats_address());
     let mut write = |kilobytes: usize| {

@@ -185,7 +185,15 @@ fn the_type_of_a_module_is_restored() {
     let (file, restore) = (node.write_configuration(), format!("restore {} --yes", backup.display()));
     assert!(run(&file, &format!("backup {}", backup.display()), 0).contains("have the module sample"));
     assert!(run(&other.write_configuration(), &restore, 1).contains("--module"));
-    for line in [restore.clone(), format!("{restore} --module {}", module.display())] {
+    let (wrapper, program) = (directory.path().join("wrapper"), datastore.program().display());
+    fs::write(&wrapper, format!("#!/bin/sh\nexec {program} \"$@\" --loadmodule {}\n", module.display())).unwrap();
+    fs::set_permissions(&wrapper, std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
+    for line in [
+        restore.clone(),
+        format!("{restore} --module {}", module.display()),
+        format!("{restore} --server {program}"),
+        format!("{restore} --server {}", wrapper.display()),
+    ] {
         datastore.client().ask("FLUSHALL");
         assert!(run(&file, &line, 0).contains("2 keys and 0 function libraries are restored"));
         assert_eq!(datastore.client().ask("TYPE typed").text(), "sample-ty");

@@ -58,9 +58,8 @@ fn a_dead_host_is_replaced_by_two_commands_under_load() {
     let root = tempfile::tempdir().unwrap();
     let (mut site, new) = (Site::new(root.path().join("c")), Host::fresh());
     let hosts = site.init(2);
-    let Some(()) = site.start(&hosts) else { return };
+    let Some(()) = site.start_healthy(&hosts) else { return };
     let (file, dead) = (site.file(hosts[0]), hosts[5]);
-    run(&file, "admin check --wait", 0);
     relocate(&site, dead, 2_000_000_000);
     let (before, mut old) = (ring(&site, hosts[0]), None);
     let written = under_load(site.client(hosts[1]), |_| {
@@ -110,9 +109,8 @@ fn a_replaced_host_stays_out_while_its_successor_is_down() {
     let root = tempfile::tempdir().unwrap();
     let (mut site, new) = (Site::new(root.path().join("c")), Host::fresh());
     let hosts = site.init(1);
-    let Some(()) = site.start(&hosts) else { return };
+    let Some(()) = site.start_healthy(&hosts) else { return };
     let (file, old) = (site.file(hosts[0]), hosts[2]);
-    run(&file, "admin check --wait", 0);
     let (mut node, datastore) = site.take(old);
     node.kill();
     site.init_with(&format!("--replace {}={}", old.0, new.0), 0);
@@ -146,9 +144,8 @@ fn a_replaced_host_that_first_returns_while_its_successor_is_down_needs_an_opera
     let root = tempfile::tempdir().unwrap();
     let (mut site, new) = (Site::new(root.path().join("c")), Host::fresh());
     let hosts = site.init(1);
-    let Some(()) = site.start(&hosts) else { return };
+    let Some(()) = site.start_healthy(&hosts) else { return };
     let (file, old) = (site.file(hosts[0]), hosts[2]);
-    run(&file, "admin check --wait", 0);
     let (mut node, _datastore) = site.take(old);
     node.kill();
     site.init_with(&format!("--replace {}={}", old.0, new.0), 0);
@@ -178,9 +175,8 @@ fn a_frozen_host_that_was_replaced_or_removed_stops_serving_when_it_resumes() {
         let root = tempfile::tempdir().unwrap();
         let (mut site, new) = (Site::new(root.path().join("c")), Host::fresh());
         let hosts = site.init(1);
-        let Some(()) = site.start(&hosts) else { return };
+        let Some(()) = site.start_healthy(&hosts) else { return };
         let (file, old) = (site.file(hosts[0]), hosts[2]);
-        run(&file, "admin check --wait", 0);
         let (node, _datastore) = site.take(old);
         node.signal(Signal::SIGSTOP);
         until("the node is down", || {
@@ -208,9 +204,8 @@ fn a_member_that_starts_with_the_token_of_its_neighbour_exits_and_disturbs_nobod
     let root = tempfile::tempdir().unwrap();
     let mut site = Site::new(root.path().join("c"));
     let hosts = site.init(2);
-    let Some(()) = site.start(&hosts) else { return };
+    let Some(()) = site.start_healthy(&hosts) else { return };
     let file = site.file(hosts[0]);
-    run(&file, "admin check --wait", 0);
     let [neighbours, own] = [4, 5].map(|at| fs::read_to_string(site.file(hosts[at])).unwrap());
     let tokens = |text: &str| text.lines().find(|line| line.trim_start().starts_with("tokens:")).unwrap().to_owned();
     let before = ring(&site, hosts[0]);
@@ -235,8 +230,7 @@ fn a_new_host_with_a_wrong_certificate_waits_and_the_wrong_host_is_not_replaced(
     let root = tempfile::tempdir().unwrap();
     let (mut site, other, new) = (Site::new(root.path().join("c")), Site::new(root.path().join("d")), Host::fresh());
     let hosts = site.init(1);
-    let Some(()) = site.start(&hosts) else { return };
-    run(&site.file(hosts[0]), "admin check --wait", 0);
+    let Some(()) = site.start_healthy(&hosts) else { return };
     site.init_with(&format!("dc/r0={}", new.0), 0);
     other.init_with(&format!("--tls dc/r0={}", new.0), 0);
     let own = ["ca.crt", "node.crt", "node.key"].map(|name| {
@@ -265,9 +259,8 @@ fn a_decommission_goes_on_with_a_node_that_has_left_already() {
     let root = tempfile::tempdir().unwrap();
     let mut site = Site::new(root.path().join("c"));
     let hosts = site.init(2);
-    let Some(()) = site.start(&hosts) else { return };
+    let Some(()) = site.start_healthy(&hosts) else { return };
     let file = site.file(hosts[0]);
-    run(&file, "admin check --wait", 0);
     run(&site.file(hosts[1]), "admin leave --wait", 0);
     for _ in 0..2 {
         run(&file, &format!("admin decommission {},{}", hosts[1].0, hosts[3].0), 0);
@@ -284,9 +277,8 @@ fn a_reimaged_host_rejoins_with_its_old_files() {
     let root = tempfile::tempdir().unwrap();
     let mut site = Site::new(root.path().join("c"));
     let first = site.init(1);
-    let Some(()) = site.start(&first) else { return };
+    let Some(()) = site.start_healthy(&first) else { return };
     let file = site.file(first[0]);
-    run(&file, "admin check --wait", 0);
     let later = site.init(1);
     site.start(&later);
     run(&file, "admin rebalance --apply", 0);
@@ -315,9 +307,8 @@ fn a_cluster_shrinks_and_loses_a_rack_by_one_command_each_under_load() {
     let root = tempfile::tempdir().unwrap();
     let mut site = Site::new(root.path().join("c"));
     let hosts = site.init(3);
-    let Some(()) = site.start(&hosts) else { return };
+    let Some(()) = site.start_healthy(&hosts) else { return };
     let file = site.file(hosts[0]);
-    run(&file, "admin check --wait", 0);
     assert!(run(&file, "admin decommission dc/rak3", 2).contains("has no host"));
     let names = [2, 5, 8].map(|at| hosts[at].0.to_string()).join(",");
     let written =
@@ -348,9 +339,8 @@ fn a_range_goes_to_no_datastore_without_room_for_it() {
     let root = tempfile::tempdir().unwrap();
     let mut site = Site::new(root.path().join("c"));
     let hosts = site.init(2);
-    let Some(()) = site.start(&hosts) else { return };
+    let Some(()) = site.start_healthy(&hosts) else { return };
     let file = site.file(hosts[0]);
-    run(&file, "admin check --wait", 0);
     let mut client = site.client(hosts[0]);
     (0..400).for_each(|number| {
         assert_eq!(client.call([&b"SET"[..], format!("k{number}").as_bytes(), &[7; 50_000]]), Value::ok());
@@ -384,9 +374,8 @@ fn a_node_that_leaves_drains_its_clients_first() {
     let root = tempfile::tempdir().unwrap();
     let mut site = Site::new(root.path().join("c"));
     let hosts = site.init(2);
-    let Some(()) = site.start(&hosts) else { return };
+    let Some(()) = site.start_healthy(&hosts) else { return };
     let file = site.file(hosts[5]);
-    run(&file, "admin check --wait", 0);
     let mut client = site.client(hosts[5]);
     run(&file, "admin config drain_seconds 2", 0);
     let began = std::time::Instant::now();

@@ -20,9 +20,8 @@ fn a_killed_rebalance_goes_on_under_load_and_no_file_is_edited_for_a_restart() {
     for path in hosts.iter().flat_map(|host| [site.file(*host), site.file(*host).with_file_name("seeds")]) {
         fs::write(&path, fs::read_to_string(&path).unwrap().replace("2147483648", "3000000000")).unwrap();
     }
-    let Some(()) = site.start(&hosts) else { return };
+    let Some(()) = site.start_healthy(&hosts) else { return };
     let file = site.file(hosts[0]);
-    run(&file, "admin check --wait", 0);
     let plan = run(&file, "admin rebalance", 0);
     let range = format!("2147483649..3000000000 goes from {}:8101 to {}:8101, about 0 keys", hosts[1].0, hosts[0].0);
     assert!(plan.contains(&range) && plan.contains("The plan has 3 moves"), "{plan}");

@@ -15,9 +15,8 @@ fn the_password_is_rotated_by_two_commands_under_load() {
     let root = tempfile::tempdir().unwrap();
     let mut site = Site::new(root.path().join("c"));
     let hosts = site.init(1);
-    let Some(()) = site.start(&hosts) else { return };
+    let Some(()) = site.start_healthy(&hosts) else { return };
     let (file, old) = (site.file(hosts[0]), site.read("password"));
-    run(&file, "admin check --wait", 0);
     let accepted = |password: &str| {
         let nodes = hosts.iter().map(|host| Client::connect(host.port(CLIENT_PORT)));
         let all = nodes.chain(site.running.iter().map(|(_, datastore)| datastore.client()));
@@ -112,9 +111,8 @@ fn an_option_changes_on_all_nodes_and_a_typo_is_named() {
     let root = tempfile::tempdir().unwrap();
     let mut site = Site::new(root.path().join("c"));
     let hosts = site.init(1);
-    let Some(()) = site.start(&hosts) else { return };
+    let Some(()) = site.start_healthy(&hosts) else { return };
     let (file, other) = (site.file(hosts[0]), site.file(hosts[1]));
-    run(&file, "admin check --wait", 0);
     let append = |line: &str| fs::write(&other, fs::read_to_string(&other).unwrap() + line).unwrap();
     append("  # own words\n");
     assert!(site.init_with("--set hash=crc32", 1).contains("hash cannot change"));
