@@ -35,7 +35,8 @@ impl Netns {
         let ours = file_of("self");
         let mut is_made = false;
         until("the namespace is made", || {
-            is_made = file_of(&holder.pid().to_string()) != ours;
+            // A process that has ended has no such file.
+            is_made = file_of(&holder.pid().to_string()).is_some_and(|file| Some(file) != ours);
             is_made || holder.ended().is_some()
         });
         if !is_made {
