@@ -42,7 +42,7 @@ pub struct Programs {
     /// The daemon under test [default: that of this checkout]
     #[arg(long)]
     pub daemon: PathBuf,
-    /// The daemon of the previous release, for the scenarios that upgrade a cluster with the log
+    /// The daemon of an earlier release, for the scenarios that upgrade a cluster with the log
     #[arg(long)]
     pub previous: Option<PathBuf>,
     /// The daemon of the last release without the log, for the scenarios that upgrade a plain cluster

@@ -40,6 +40,8 @@ struct Recorder<'a> {
     leaving: Option<(usize, usize)>,
     /// One for each host, if the schedule checks that the cluster keeps its log.
     baselines: Vec<Baseline>,
+    /// The log's version before an upgrade.
+    previous_version: u64,
     origin: Instant,
     history: History,
     performed: Vec<(Micros, Step)>,
@@ -93,8 +95,19 @@ impl<'a> Recorder<'a> {
 
         let history = History { promise: scenario.promise(), retention: scenario.retention(), ..History::default() };
         let (origin, performed, baselines) = (Instant::now(), Vec::new(), Vec::new());
-        let mut recorder =
-            Recorder { scenario, programs, network, hosts, ring, leaving: None, baselines, origin, history, performed };
+        let mut recorder = Recorder {
+            scenario,
+            programs,
+            network,
+            hosts,
+            ring,
+            leaving: None,
+            baselines,
+            previous_version: continuity::OLDEST_VERSION,
+            origin,
+            history,
+            performed,
+        };
         recorder.publish_host_states();
         if !scenario.is_cold_start {
             ensure!(wait_for(|| recorder.is_connected()), "the new cluster does not replicate");
@@ -104,6 +117,9 @@ impl<'a> Recorder<'a> {
             recorder.history.operations = written.context("the new cluster does not take the idle keys")?;
             let is_settled = || recorder.snapshot().is_ok_and(|snapshot| snapshot.is_settled());
             ensure!(wait_for(is_settled), "the new cluster does not replicate the idle keys");
+        }
+        if scenario.upgrades_from == Some(Release::Previous) {
+            recorder.learn_previous_version()?;
         }
         if scenario.schedule().contains(&Step::KeptLog) {
             recorder.baselines = recorder.hosts.iter().map(Baseline::of).collect::<Result<_>>()?;

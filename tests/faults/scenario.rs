@@ -98,7 +98,7 @@ pub enum Step {
     LeftLog,
     /// Every upgraded node that runs still uses the log's version of the previous release.
     KeptVersion,
-    /// Waits until every node uses the newest version that it reads, which is not that of the previous release.
+    /// Waits until every node uses the newest version that it reads.
     NewVersion,
     /// This node answers `/readyz` with 503 within so many milliseconds.
     UnreadyWithin(usize, u64),

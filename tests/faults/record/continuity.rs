@@ -15,8 +15,9 @@ use crate::process::{CONDITION_TIMEOUT, wait_for};
 
 const REBUILDS: &str = "dynomite_log_rebuilds_total";
 const VERSION: &str = "dynomite_log_version";
-/// The version of the log's messages in the previous release.
-const PREVIOUS_VERSION: u64 = 7;
+const VERSION_MAX: &str = "dynomite_log_version_max";
+/// Every log begins with this version. A release without the two metrics above reads no other one.
+pub const OLDEST_VERSION: u64 = 7;
 /// A node writes these words when it leaves the log or starts without it, and when it gives up its datastore's keys.
 const WORDS: [&str; 2] = ["plain replication", "rebuilt"];
 
@@ -90,12 +91,23 @@ impl Recorder<'_> {
         Ok(())
     }
 
-    /// The previous release has no such metric.
+    /// Waits until a new cluster of an earlier release uses that release's newest version, as one in production does.
+    pub(super) fn learn_previous_version(&mut self) -> Result<()> {
+        let has_report = |host: &Host| host.metric("dynomite_log_has_leader") == Some(1);
+        ensure!(wait_for(|| has_report(&self.hosts[0])), "the new cluster has no log");
+        if let Some(version) = self.hosts[0].metric(VERSION_MAX) {
+            let is_used = || self.ring.members.iter().all(|host| self.hosts[*host].metric(VERSION) == Some(version));
+            ensure!(wait_for(is_used), "the new cluster does not use version {version} of the log");
+            self.previous_version = version;
+        }
+        Ok(())
+    }
+
     pub(super) fn check_previous_version(&mut self) {
         for host in self.ring.members.clone() {
             let is_asked = self.hosts[host].node.is_up() && self.hosts[host].runs_upgraded_program();
             let version = is_asked.then(|| self.hosts[host].metric(VERSION));
-            if let Some(version) = version.filter(|version| *version != Some(PREVIOUS_VERSION)) {
+            if let Some(version) = version.filter(|version| *version != Some(self.previous_version)) {
                 self.record(Event::Interrupted(format!("node {host} uses version {version:?} too early")));
             }
         }
@@ -104,7 +116,7 @@ impl Recorder<'_> {
     pub(super) fn await_newest_version(&mut self) {
         let is_newest = |host: &Host| {
             let version = host.metric(VERSION);
-            version > Some(PREVIOUS_VERSION) && version == host.metric("dynomite_log_version_max")
+            version > Some(OLDEST_VERSION) && version == host.metric(VERSION_MAX)
         };
         self.await_nodes("does not use the newest version of the log", CONDITION_TIMEOUT, is_newest);
     }

@@ -57,7 +57,7 @@ pub const SCENARIOS: &[Scenario] = &[
         Install(0), Stop(Node(0)), Writes(50), Start(Node(0)), HasLog(true), Changed,
         Leave(0), Wait(300), Kill(Node(3)), Wait(500), Start(Node(3)), Changed], ..FROM_PLAIN_UNEQUAL },
 
-    // From the previous release. Two nodes return to it before the last one is upgraded.
+    // From a release with the log. Two nodes return to it before the last one is upgraded.
     Scenario { name: "log-upgrade", keys: Shared, steps: COLD_UPGRADE, ..WITH_LOG },
     Scenario { name: "log-upgrade-hot", keys: Shared, steps: HOT_UPGRADE, ..WITH_LOG },
     Scenario { name: "auto-upgrade", racks: &[2, 1], level: AT_ONE.level, workloads: AT_ONE.workloads, keys: Shared,
