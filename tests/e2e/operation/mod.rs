@@ -10,3 +10,4 @@ mod restart;
 mod saved_files;
 mod self_signed;
 mod stop;
+mod valgrind;
