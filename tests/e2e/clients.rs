@@ -21,18 +21,20 @@ fn check(mut command: Command, script: &str, node: &Node) {
     assert!(output.status.success() && said.ends_with("fine\n"), "{script}:\n{said}");
 }
 
-/// Finds a Python with this module, installed by `cargo xtask test` or by the system.
-pub fn python(interpreter: &str, module: &str, own: bool) -> Option<Command> {
-    let mut command = Command::new(need(interpreter)?);
-    if !own {
-        command.env("PYTHONPATH", tools().join("python"));
-    }
+/// Returns a Python that has this module among the current libraries of `cargo xtask setup`.
+pub fn python(module: &str) -> Option<Command> {
+    python_with("python", module)
+}
+
+fn python_with(libraries: &str, module: &str) -> Option<Command> {
+    let mut command = Command::new(need("python3")?);
+    command.env("PYTHONPATH", tools().join(libraries));
     let mut probe = Command::new(command.get_program());
     probe
         .envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))))
         .args(["-c", &format!("import {module}")]);
     if !probe.output().is_ok_and(|output| output.status.success()) {
-        skip(&format!("{interpreter} has no {module}"));
+        skip(&format!("python3 has no {module}"));
         return None;
     }
     Some(command)
@@ -40,17 +42,14 @@ pub fn python(interpreter: &str, module: &str, own: bool) -> Option<Command> {
 
 #[test]
 fn redis_py_of_today() {
-    let (Some(python), Some(datastore)) = (python("python3", "redis", false), Datastore::redis()) else { return };
+    let (Some(python), Some(datastore)) = (python("redis"), Datastore::redis()) else { return };
     check(python, "redis_py.py", &Node::before(&datastore));
 }
 
-/// Debian's version, which is older than the HELLO command.
+/// Debian 12's version, which is older than the HELLO command.
 #[test]
 fn redis_py_of_the_distribution() {
-    if !Path::new("/usr/bin/python3").exists() {
-        return skip("there is no /usr/bin/python3");
-    }
-    let (Some(python), Some(datastore)) = (python("/usr/bin/python3", "redis", true), Datastore::redis()) else {
+    let (Some(python), Some(datastore)) = (python_with("python-old", "redis"), Datastore::redis()) else {
         return;
     };
     check(python, "redis_py.py", &Node::before(&datastore));
@@ -104,7 +103,7 @@ fn clients_of_redis_cluster() {
     let Some(cluster) = Cluster::start(shape) else { return };
     let node = &cluster.members[0].node;
     let asked = || cluster.members.iter().map(|member| member.node.stat("peer_requests")).sum::<u64>();
-    if let Some(python) = python("python3", "redis", false) {
+    if let Some(python) = python("redis") {
         let before = asked();
         check(python, "redis_py_cluster.py", node);
         // Each of some 300 writes goes to the other rack. Two of three reads would be passed on, too, and some are when a
@@ -128,7 +127,7 @@ fn a_cluster_serves_the_libraries_as_one_redis() {
 
 pub fn check_libraries(cluster: &Cluster) {
     let node = &cluster.members[0].node;
-    if let Some(python) = python("python3", "redis", false) {
+    if let Some(python) = python("redis") {
         check(python, "redis_py.py", node);
     }
     if let Some(command) = ioredis_command() {
@@ -142,7 +141,7 @@ pub fn check_libraries(cluster: &Cluster) {
 
 #[test]
 fn pymemcache() {
-    let (Some(python), Some(datastore)) = (python("python3", "pymemcache", false), Datastore::memcached()) else {
+    let (Some(python), Some(datastore)) = (python("pymemcache"), Datastore::memcached()) else {
         return;
     };
     check(python, "pymemcache_py.py", &Node::before(&datastore));

@@ -107,7 +107,7 @@ fn survives(command: impl Fn() -> Option<Command>, script: &str) {
 
 #[test]
 fn redis_py_survives_its_node() {
-    survives(|| python("python3", "redis", false), "redis_py_sentinel.py");
+    survives(|| python("redis"), "redis_py_sentinel.py");
 }
 
 #[test]

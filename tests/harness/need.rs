@@ -5,6 +5,7 @@ use std::env;
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// Returns the path of the program. `None`: it is missing, and the test was reported as skipped.
 #[must_use]
@@ -33,15 +34,31 @@ pub fn skip(reason: &str) {
 
 pub fn find(program: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
-    env::split_paths(&path)
+    std::iter::once(tools().join("path"))
+        .chain(env::split_paths(&path))
         .chain(["/usr/sbin".into()])
         .map(|directory| directory.join(program))
         .find(|file| file.is_file())
 }
 
-/// Returns the directory in which `cargo xtask test` installs tools for tests: clients in other languages.
+/// Returns the value of LD_PRELOAD with which a program gets a false clock. `None`: the test was reported as skipped.
+pub fn faketime_library() -> Option<String> {
+    // An unpacked `faketime` would name the path of an installed library.
+    let unpacked = format!("unpacked/faketime/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", env::consts::ARCH);
+    let unpacked = tools().join(unpacked);
+    if unpacked.is_file() {
+        return Some(unpacked.display().to_string());
+    }
+    let output = Command::new(need("faketime")?).args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]).output();
+    Some(String::from_utf8_lossy(&output.expect("faketime starts").stdout).trim().to_owned())
+}
+
+/// Returns the directory in the user's cache that `cargo xtask setup` fills.
 pub fn tools() -> PathBuf {
-    target().join("tools")
+    let absolute = |name: &str| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let cache =
+        absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME").filter(|home| home.is_dir())?.join(".cache")));
+    cache.map_or_else(target, |cache| cache.join("dynomite")).join("tools")
 }
 
 /// Returns cargo's target directory, which contains the test binary.

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs, thread};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
+use crate::setup::{clients, conda};
 use crate::{build, children, setup, shell, test};
 
 #[derive(clap::Args)]
@@ -19,14 +20,13 @@ pub struct Args {
 pub fn run(args: Args) -> Result<()> {
     let mut suite = Command::new(build::program("dynomite-apps", "apps", "dev")?);
     if !args.rest.iter().any(|word| ["--help", "-h"].contains(&word.as_str())) {
-        ensure!(setup::bring(setup::APPS)?, "programs that the applications need are missing");
         // The installers mostly wait for the network.
         let [python, node, redis] = thread::scope(|scope| {
             let installers = [python_packages, node_packages, redis].map(|install| scope.spawn(install));
             installers.map(|installer| installer.join().expect("an installer does not panic"))
         });
         suite.arg("--python").arg(python?).arg("--node").arg(node?);
-        let path = env::var_os("PATH").unwrap_or_default();
+        let path = shell::search_path();
         suite.env("PATH", env::join_paths([redis?].into_iter().chain(env::split_paths(&path)))?);
         let daemon = env::var_os(test::BINARY).map(|given| std::path::absolute(given).context(test::BINARY));
         suite.env(test::BINARY, daemon.unwrap_or_else(|| build::daemon("dev"))?);
@@ -36,12 +36,13 @@ pub fn run(args: Args) -> Result<()> {
 
 /// Returns the directory of a current redis-server. redis-py caches only with Redis 7.4 or later.
 fn redis() -> Result<PathBuf> {
-    Ok(setup::newer_datastore(setup::REDIS)?.join("bin"))
+    Ok(conda::newer_redis()?.join("bin"))
 }
 
 fn python_packages() -> Result<PathBuf> {
+    conda::python()?;
     let requirements = source("python/requirements.txt");
-    setup::install_once("apps-python", &fs::read_to_string(&requirements)?, setup::PIP, |place| {
+    setup::install_once("apps-python", &fs::read_to_string(&requirements)?, |place| {
         // Debian's Python needs a further package to put pip into the environment, so the system's pip installs.
         shell::run(shell::program("python3").args(["-m", "venv", "--without-pip"]).arg(place))?;
         let mut command = shell::program("python3");
@@ -52,15 +53,7 @@ fn python_packages() -> Result<PathBuf> {
 }
 
 fn node_packages() -> Result<PathBuf> {
-    let files = ["package.json", "package-lock.json"].map(|name| (name, source("node").join(name)));
-    let versions = files.iter().map(|(_, path)| fs::read_to_string(path)).collect::<Result<String, _>>()?;
-    setup::install_once("apps-node", &versions, setup::NPM, |place| {
-        for (name, path) in &files {
-            fs::copy(path, place.join(name))?;
-        }
-        let mut command = shell::program("npm");
-        shell::run(command.current_dir(place).args(["ci", "--no-audit", "--no-fund", "--ignore-scripts"]))
-    })
+    clients::node_packages("apps-node", &source("node"))
 }
 
 fn source(path: impl AsRef<Path>) -> PathBuf {

@@ -7,7 +7,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{setup, shell};
+use crate::setup::system;
+use crate::shell;
 
 const ARM_TARGET: &str = "aarch64-unknown-linux-gnu";
 
@@ -45,10 +46,10 @@ impl Arch {
         if self == Arch::Native {
             return Ok(());
         }
-        let has_programs = setup::bring(setup::ARM)?;
+        let has_programs = system::bring(system::ARM);
         let has_libc = || Path::new(ARM_ROOT).join("include/stdio.h").is_file();
         if !has_libc() {
-            setup::install(&["libc6-dev-arm64-cross"]);
+            system::install(&["libc6-dev-arm64-cross"]);
         }
         ensure!(has_programs && has_libc(), "the cross compiler, the C library or the emulator for Arm is missing");
         let output = shell::program("rustc").args(["--print=target-libdir", "--target", ARM_TARGET]).output()?;

@@ -3,6 +3,7 @@
 
 use anyhow::Result;
 
+use crate::setup::{clients, system, unpacked};
 use crate::{build, setup, shell, test};
 
 #[derive(clap::Args)]
@@ -14,9 +15,14 @@ pub struct Args {
 }
 
 pub fn run(args: Args) -> Result<()> {
-    setup::bring(setup::BENCH)?;
+    unpacked::provide(&[unpacked::REDIS, unpacked::MEMCACHED])?;
+    // Most benchmarks work without these programs.
+    system::bring(system::BENCH);
+    if let Err(error) = unpacked::provide(unpacked::BASELINES) {
+        eprintln!("{error:#}");
+    }
     match args.rest.first().map(String::as_str) {
-        Some("bullmq") => setup::bring_clients(),
+        Some("bullmq") => clients::for_node()?,
         Some("memcached") => _ = setup::newer_memcached()?,
         _ => {}
     }
@@ -24,6 +30,6 @@ pub fn run(args: Args) -> Result<()> {
         Some(given) => std::path::absolute(given)?,
         None => build::daemon("packaged")?,
     };
-    let mut command = shell::program(&build::program("dynomite-bench", "bench", "quick")?.to_string_lossy());
+    let mut command = shell::program(&build::program("dynomite-bench", "bench", "release")?.to_string_lossy());
     shell::run(command.env(test::BINARY, daemon).args(args.rest))
 }

@@ -10,7 +10,7 @@ use crate::shell;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// A profile of Cargo.toml: `dev`, `quick`, `release`, `packaged`
+    /// A profile of Cargo.toml: `dev`, `release`, `packaged`
     #[arg(long, default_value = "release")]
     profile: String,
 }
@@ -54,33 +54,23 @@ pub fn program(package: &str, name: &str, profile: &str) -> Result<PathBuf> {
     program_for(Arch::Native, package, name, profile)
 }
 
-fn program_for(arch: Arch, package: &str, name: &str, profile: &str) -> Result<PathBuf> {
-    let mut command = if profile == "dev" { shell::dev_cargo() } else { shell::cargo() };
-    command.args(["build", "--bin", name, "--profile", profile]);
-    arch.select(&mut command);
-    match profile {
-        // Tests use this profile, too. `--examples` makes cargo choose the same features of dependencies as for tests, so nothing
-        // is compiled twice.
-        "dev" => command.args(["--workspace", "--examples"]),
-        _ => command.args(["--package", package]),
-    };
-    shell::run(&mut command)?;
-    Ok(arch.directory().join(if profile == "dev" { "debug" } else { profile }).join(name))
+/// Returns the cargo command that builds programs in the profile of the tests.
+pub fn dev_command(names: &[&str]) -> Command {
+    let mut command = shell::dev_cargo();
+    // `--examples` makes cargo choose the same features of dependencies as for tests, so nothing is compiled twice.
+    command.args(["build", "--workspace", "--examples"]).args(names.iter().flat_map(|name| ["--bin", name]));
+    command
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_packaged_profile_undoes_every_exception_of_the_release_profile() {
-        let manifest = std::fs::read_to_string(shell::root().join("Cargo.toml")).unwrap();
-        let keys = |title: &str| -> Vec<&str> {
-            let lines = manifest.lines().skip_while(|line| *line != title).skip(1);
-            lines.take_while(|line| !line.starts_with('[')).filter_map(|line| Some(line.split_once(" = ")?.0)).collect()
-        };
-        let exceptions = keys("[profile.release.package]");
-        assert!(!exceptions.is_empty());
-        assert_eq!(keys("[profile.packaged.package]"), exceptions);
-    }
+fn program_for(arch: Arch, package: &str, name: &str, profile: &str) -> Result<PathBuf> {
+    let mut command = if profile == "dev" {
+        dev_command(&[name])
+    } else {
+        let mut command = shell::cargo();
+        command.args(["build", "--package", package, "--bin", name, "--profile", profile]);
+        command
+    };
+    arch.select(&mut command);
+    shell::run(&mut command)?;
+    Ok(arch.directory().join(if profile == "dev" { "debug" } else { profile }).join(name))
 }

@@ -5,25 +5,22 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use crate::faults::Args;
-use crate::setup::{self, Need, need};
+use crate::setup::conda;
+use crate::setup::system::{self, Need, need};
 use crate::{build, children, shell};
 
 pub const DIRECTORY: &str = "packaging/helm/dynomite";
 
 const NEEDS: &[Need] =
     &[need("bwrap", "bubblewrap"), need("ip", "iproute2"), need("openssl", "openssl"), need("setpriv", "util-linux")];
-const KUBERNETES: &[(&str, &str)] =
-    &[("kubernetes-helm", "4.2"), ("kubernetes-server", "1.34"), ("kubernetes-client", "1.34"), ("etcd", "3.4")];
+const KUBERNETES: &[&str] = &["kubernetes-helm=4.2", "kubernetes-server=1.34", "kubernetes-client=1.34", "etcd=3.4"];
 
 pub fn run(mut args: Args) -> Result<()> {
     args.default_to("--tools", || {
-        ensure!(setup::bring(NEEDS)?, "programs that the chart's tests need are missing");
-        setup::bring_newer_datastores();
-        let prefix = setup::tools().join("kubernetes");
-        if !prefix.join("bin/helm").exists() {
-            setup::from_conda_forge(KUBERNETES, &prefix)?;
-        }
-        Ok(setup::tools())
+        ensure!(system::bring(NEEDS), "programs that the chart's tests need are missing");
+        conda::newer_datastores()?;
+        conda::install("kubernetes", KUBERNETES)?;
+        Ok(shell::tools())
     })?;
     args.default_to("--daemon", || build::daemon("dev"))?;
     args.default_to("--chart", || Ok(shell::root().join(DIRECTORY)))?;

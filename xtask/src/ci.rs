@@ -1,155 +1,212 @@
-//! `cargo xtask ci`: every check that a change must pass, cheapest first. Continues after a failure and reports all of
-//! them.
+//! `cargo xtask ci`: the checks that a change must pass, and with `--full` those that a release must pass. Continues after
+//! a failure, and reports the result and the time of every step.
 
-use std::ffi::OsString;
+pub mod steps;
+
+use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use clap::builder::PossibleValuesParser;
 
 use crate::ebpf::{self, Fresh};
-use crate::{build, dependencies, lint, shell, test};
+use crate::{build, dependencies, shell, sim, test};
+use steps::{Action, STEPS, Step, Tier};
 
 #[derive(clap::Args)]
-pub struct Args {}
+pub struct Args {
+    /// Only these steps, of either tier
+    #[arg(value_parser = step_names())]
+    steps: Vec<String>,
+    /// All steps: also older kernels, the chart, packages, applications, older upgrades, new seeds and the release build
+    #[arg(long, conflicts_with = "steps")]
+    full: bool,
+    /// Print the chosen steps with their commands instead of running them
+    #[arg(long)]
+    list: bool,
+}
 
-/// All kernel tests would take half an hour on each kernel in emulation. So every kernel runs those that load the
-/// programs, and a few of the others in turn. The limits are for one test and for all tests on one kernel: beyond them
-/// something hangs.
-pub const KERNELS: &[&str] = &[
-    "kernels",
-    "--seconds=240",
-    "--all-seconds=900",
-    "--filter=client_shortcut::a_client_changes",
-    "--filter=guard::packets",
-    "--filter=local::only_nonblocking",
-    "--filter=proof::the_self_test_holds_on",
-    "--rotate=6",
-];
+fn step_names() -> PossibleValuesParser {
+    PossibleValuesParser::new(STEPS.iter().map(|step| step.name))
+}
 
-/// A sample of the applications. It leaves out RQ, which takes long, and the variants of Celery and Django.
-const APPS: &[&str] = &["apps", "bullmq", "celery-db1", "django-redis", "semaphore", "socket.io", "cache"];
-
-/// The daemon that was just tested, as a package.
-const PACKAGES: &[&str] = &["dist", "--profile=dev", "--check", "--strict"];
-
-/// The commands that follow the tests and leave the processors idle for much of their time.
-const WAITING: &[&[&str]] = &[
-    APPS,
-    &["fuzz", "--quick"],
-    &["faults", "--sample"],
-    &["faults", "--option", "replication=plain", "racing-writes", "no-fault"],
-    &["upgrade"],
-    &["chart", "values", "short"],
-    PACKAGES,
-    KERNELS,
-];
-
-/// These commands run on virtual time, so they can use the CPU time that `WAITING` leaves.
-const SIMULATIONS: &[&[&str]] = &[
-    &["sim", "--seeds", "15", "--commit-seeds", "15"],
-    &["sim", "--changes", "--seeds", "40", "--commit-seeds", "10"],
-    &["sim", "--modes", "--seeds", "30"],
-    &["sim", "--modes", "--planted", "--seeds", "200"],
-    &["sim", "log", "--narrow", "--seeds", "300"],
-    &["sim", "log", "--narrow", "--changes", "--seeds", "100"],
-    &["sim", "log", "--narrow", "--databases", "--changes", "--seeds", "40"],
-    &["sim", "log", "--seeds", "300"],
-    &["sim", "log", "--databases", "--changes", "--seeds", "30"],
-    &["sim", "log", "--planted", "--seeds", "2000"],
-    &["sim", "log", "--memcached", "--seeds", "40"],
-    &["sim", "log", "--memcached", "--changes", "--seeds", "5"],
-    &["sim", "log", "--memcached", "--planted", "--seeds", "200"],
-];
-
-/// The tests that the daemon of `cargo xtask run` passes, too: it serves, has the fast path, and checks passwords.
-const DEMO_TESTS: &[&str] = &[
-    "test",
-    "--strict",
-    "--no-setup",
-    "--test=e2e",
-    "--test=kernel",
-    "installed::",
-    "access::users_",
-    "access::changes_",
-];
-
-/// Environment variables for the commands.
-type Variables = Vec<(&'static str, OsString)>;
-
-pub fn run(_: Args) -> Result<()> {
-    let mut done = Vec::new();
-    let seed = test::given_seed()?.or_else(seed_of_commit).unwrap_or_else(test::seed_from_clock);
-    println!("seed: {}={seed}", test::SEED);
-    let mut variables = vec![(test::SEED, seed.to_string().into())];
-    step(&mut done, "lint", || lint::run(lint::Args::default()).map(|()| String::new()));
-    step(&mut done, "dependencies", dependencies::check);
-    step(&mut done, "ebpf", || fresh_object(&mut variables));
-    step(&mut done, "test", || execute(&mut xtask(&["test", "--all", "--strict"], &variables)?));
-    thread::scope(|scope| {
-        let beside = scope.spawn(|| run_while_idle(&variables));
-        WAITING.iter().for_each(|words| step(&mut done, words[0], || execute(&mut xtask(words, &variables)?)));
-        done.extend(beside.join().expect("a step does not panic"));
-    });
-    step(&mut done, "no features", || execute(xtask(DEMO_TESTS, &variables)?.env(test::BINARY, build::demo(&[])?)));
-    println!("\n== all");
-    for (name, time, result) in &done {
-        let verdict = result.as_ref().map_or_else(|error| format!("FAILED: {error:#}"), |words| format!("ok{words}"));
-        println!("{name:>12} {:>6.1} s  {verdict}", time.as_secs_f64());
-    }
-    match done.iter().filter(|(_, _, result)| result.is_err()).count() {
-        0 => Ok(()),
-        failed => bail!("{failed} of {} steps failed", done.len()),
+impl Args {
+    fn wants(&self, step: &Step) -> bool {
+        if self.steps.is_empty() {
+            self.full || step.tier == Tier::Short
+        } else {
+            self.steps.iter().any(|name| name == step.name)
+        }
     }
 }
 
-/// Name of a step, its duration, and its result: a remark, or an error.
-type Done<'a> = (&'a str, Duration, Result<String>);
+/// The inputs that all steps of a run share.
+#[derive(Clone)]
+struct Run {
+    xtask: PathBuf,
+    seed: u64,
+    first_new_seed: u64,
+    /// The kernel object that this run has built, if it differs from the stored one.
+    kernel_object: Option<PathBuf>,
+}
 
-fn step<'a>(done: &mut Vec<Done<'a>>, name: &'a str, run: impl FnOnce() -> Result<String>) {
+struct Report {
+    name: &'static str,
+    time: Duration,
+    /// A step that passes may add a remark to its verdict.
+    result: Result<String>,
+}
+
+pub fn run(args: Args) -> Result<()> {
+    let steps: Vec<_> = STEPS.iter().filter(|step| args.wants(step)).collect();
+    if args.list {
+        for step in steps {
+            println!("{}\n    {}", step.name, step.action.lines().join("\n    "));
+        }
+        return Ok(());
+    }
+    let start = Instant::now();
+    let mut run = Run::new()?;
+    println!("seed: {}={}", test::SEED, run.seed);
+    let (serial, rest) = steps.split_at(steps.iter().take_while(|step| !step.action.is_simulation()).count());
+    let mut reports = Vec::new();
+    for step in serial {
+        let report = run.step(step);
+        ensure!(
+            step.name != "setup" || report.result.is_ok(),
+            "the tools of the tests are missing, so nothing was built"
+        );
+        reports.push(report);
+    }
+    if !rest.is_empty() {
+        reports.extend(run.beside_simulations(rest));
+    }
+    conclude(&reports, start.elapsed())
+}
+
+impl Run {
+    fn new() -> Result<Run> {
+        let given = test::given_seed()?;
+        Ok(Run {
+            xtask: std::env::current_exe().context("a program knows its own path")?,
+            seed: given.or_else(seed_of_commit).unwrap_or_else(test::seed_from_clock),
+            first_new_seed: first_new_seed(given.unwrap_or_else(test::seed_from_clock)),
+            kernel_object: None,
+        })
+    }
+
+    /// Runs the simulations among the steps in one thread, and the other steps in another.
+    fn beside_simulations(&self, steps: &[&Step]) -> Vec<Report> {
+        // A build at idle priority would hold cargo's lock against the other steps.
+        let mut cargo = build::dev_command(&["simulation", "log-simulation", "faults"]);
+        let built = timed("build", || self.execute(&mut cargo).map(|()| String::new()));
+        let is_built = built.result.is_ok();
+        let run_all = |simulations: bool| -> Vec<Report> {
+            let mut run = self.clone();
+            steps.iter().filter(|step| step.action.is_simulation() == simulations).map(|step| run.step(step)).collect()
+        };
+        let mut reports = vec![built];
+        thread::scope(|scope| {
+            let simulations = scope.spawn(|| if is_built { run_all(true) } else { Vec::new() });
+            reports.extend(run_all(false));
+            reports.extend(simulations.join().expect("a step does not panic"));
+        });
+        reports
+    }
+
+    fn step(&mut self, step: &Step) -> Report {
+        timed(step.name, || self.perform(step.action))
+    }
+
+    fn perform(&mut self, action: Action) -> Result<String> {
+        match action {
+            Action::Xtask(lines) => self.execute_all(lines.iter().map(|line| self.xtask(line)))?,
+            Action::Dependencies => return dependencies::check(),
+            Action::KernelObject => return self.build_kernel_object(),
+            Action::Simulations(lines) => self.execute_all(lines.iter().map(|line| idle_simulation(line)))?,
+            Action::NewSeeds(lines) => {
+                let first = self.first_new_seed;
+                self.execute_all(lines.iter().map(|line| idle_simulation(&format!("{line} --from {first}"))))?;
+                return Ok(format!(", from {first}"));
+            }
+            Action::WithoutFeatures(line) => {
+                shell::run(build::demo_command("clippy", &[]).args(["--", "-D", "warnings"]))?;
+                self.execute(self.xtask(line).env(test::BINARY, build::demo(&[])?))?;
+            }
+            Action::WithRelease(line) => self.execute(self.xtask(line).env(test::BINARY, build::daemon("release")?))?,
+        }
+        Ok(String::new())
+    }
+
+    fn build_kernel_object(&mut self) -> Result<String> {
+        let fresh = ebpf::fresh()?;
+        let remark = format!(", {fresh}");
+        match fresh {
+            Fresh::Same => {}
+            Fresh::Other(path) => self.kernel_object = Some(path),
+            Fresh::NoCompiler(why) => bail!("the kernel object was not built: {why}"),
+        }
+        Ok(remark)
+    }
+
+    /// A command gets a process of its own, so that its builds inherit the run's environment.
+    fn xtask(&self, line: &str) -> Command {
+        let mut command = Command::new(&self.xtask);
+        command.args(line.split(' '));
+        command
+    }
+
+    fn execute(&self, command: &mut Command) -> Result<()> {
+        if let Some(path) = &self.kernel_object {
+            command.env(ebpf::OTHER_OBJECT, path);
+        }
+        shell::run(command.env(test::SEED, self.seed.to_string()))
+    }
+
+    /// Runs every command, also after a failure.
+    fn execute_all(&self, commands: impl Iterator<Item = Command>) -> Result<()> {
+        shell::all(commands.map(|mut command| self.execute(&mut command)))
+    }
+}
+
+/// Returns the command that runs a line `sim …`, whose program is built, with the CPU time that nothing else wants.
+fn idle_simulation(line: &str) -> Command {
+    let words: Vec<_> = line.split(' ').skip(1).map(str::to_owned).collect();
+    let (program, arguments) = sim::split(&words);
+    let mut command = shell::program("chrt");
+    command.args(["--idle", "0"]).arg(shell::target().join("debug").join(program)).args(arguments);
+    command
+}
+
+fn timed(name: &'static str, act: impl FnOnce() -> Result<String>) -> Report {
     println!("== {name}");
     let start = Instant::now();
-    let result = run();
-    if let Err(error) = &result {
-        println!("== {name} failed: {error:#}");
+    let result = act();
+    let report = Report { name, time: start.elapsed(), result };
+    println!("== {}", report.line().trim_start());
+    report
+}
+
+impl Report {
+    fn line(&self) -> String {
+        let verdict = match &self.result {
+            Ok(remark) => format!("ok{remark}"),
+            Err(error) => format!("FAILED: {error:#}"),
+        };
+        format!("{:>14} {:>6.1} s  {verdict}", self.name, self.time.as_secs_f64())
     }
-    done.push((name, start.elapsed(), result));
 }
 
-/// Builds the kernel object from source. If it differs from the one in the repository, the following steps use the new
-/// one.
-fn fresh_object(variables: &mut Variables) -> Result<String> {
-    let fresh = ebpf::fresh()?;
-    let words = format!(", {fresh}");
-    match fresh {
-        Fresh::Same => {}
-        Fresh::Other(place) => variables.push((ebpf::OTHER_OBJECT, place.into())),
-        Fresh::NoCompiler(why) => bail!("the kernel object was not built: {why}"),
+fn conclude(reports: &[Report], time: Duration) -> Result<()> {
+    println!("\n== all, in {:.1} minutes", time.as_secs_f64() / 60.0);
+    for report in reports {
+        println!("{}", report.line());
     }
-    Ok(words)
-}
-
-/// Lints and builds the daemon without its default features, as `cargo xtask run` builds it, and runs the simulations.
-fn run_while_idle(variables: &Variables) -> Vec<Done<'static>> {
-    let mut done = Vec::new();
-    step(&mut done, "demo lint", || {
-        execute_while_idle(build::demo_command("clippy", &[]).args(["--", "-D", "warnings"]))
-    });
-    step(&mut done, "demo build", || execute_while_idle(&build::demo_command("build", &[])));
-    SIMULATIONS.iter().for_each(|words| step(&mut done, words[0], || execute_while_idle(&xtask(words, variables)?)));
-    done
-}
-
-fn execute(command: &mut Command) -> Result<String> {
-    shell::run(command).map(|()| String::new())
-}
-
-/// Runs a command with the CPU time that nothing else wants.
-fn execute_while_idle(command: &Command) -> Result<String> {
-    let mut idle = shell::program("chrt");
-    idle.args(["--idle", "0"]).arg(command.get_program()).args(command.get_args());
-    execute(idle.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?)))))
+    let failed = reports.iter().filter(|report| report.result.is_err()).count();
+    ensure!(failed == 0, "{failed} of {} steps failed", reports.len());
+    Ok(())
 }
 
 /// A second run on the same commit must not be a second try with other random input.
@@ -158,9 +215,45 @@ fn seed_of_commit() -> Option<u64> {
     u64::from_str_radix(String::from_utf8(output.stdout).ok()?.get(..12)?, 16).ok()
 }
 
-/// A command gets a process of its own, because it must be built with the kernel object that was just built.
-fn xtask(words: &[&str], variables: &Variables) -> Result<Command> {
-    let mut command = Command::new(std::env::current_exe().context("a program knows its own path")?);
-    command.args(words).envs(variables.iter().cloned());
-    Ok(command)
+/// Chooses a block of 1000 seeds above the fixed ones. It lies below 2³², because higher bits select the kind of a seed.
+fn first_new_seed(random: u64) -> u64 {
+    (1 + random % 4_000_000) * 1000
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::Task;
+
+    fn parse(line: &str) -> Option<Task> {
+        Task::try_parse_from(["xtask"].into_iter().chain(line.split(' '))).ok()
+    }
+
+    #[test]
+    fn steps_are_chosen_by_tier_or_by_name() {
+        let chosen = |line: &str| -> Vec<&str> {
+            let Some(Task::Ci(args)) = parse(line) else { panic!("{line}") };
+            STEPS.iter().filter(|step| args.wants(step)).map(|step| step.name).collect()
+        };
+        assert_eq!(chosen("ci").join(" "), "setup lint dependencies ebpf test sim sim-log faults upgrade");
+        assert_eq!(chosen("ci --full").len(), STEPS.len());
+        assert_eq!(chosen("ci chart lint"), ["lint", "chart"]);
+        assert!(parse("ci lnit").is_none());
+    }
+
+    #[test]
+    fn every_step_has_valid_commands() {
+        for line in STEPS.iter().flat_map(|step| step.action.lines()) {
+            assert!(parse(line).is_some() && !line.contains("  "), "{line}");
+        }
+    }
+
+    #[test]
+    fn new_seeds_are_no_fixed_ones_and_keep_their_kind() {
+        for random in [0, 3_999_999, u64::MAX] {
+            assert!((1000..(1 << 32) - 1000).contains(&first_new_seed(random)));
+        }
+    }
 }

@@ -1,11 +1,12 @@
 //! `cargo xtask dependencies`: are all dependencies used, and may each of them be one? `deny.toml` has the rules.
-//! The two programs that check this are installed below `target/tools` if they are missing.
+//! The two programs that check this are installed in the user's cache if they are missing.
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use anyhow::{Context, Result, bail};
 
+use crate::setup::{self, conda};
 use crate::shell;
 
 #[derive(clap::Args)]
@@ -45,17 +46,15 @@ pub fn check() -> Result<String> {
 
 /// Finds or installs a program. The build of conda-forge takes seconds to install; compiling it takes minutes.
 fn tool(name: &str, version: &str) -> Result<PathBuf> {
-    let prefix = shell::target().join("tools").join(format!("{name}-{version}"));
-    let program = shell::find(name).unwrap_or_else(|| prefix.join("bin").join(name));
-    if !program.exists()
-        && let Err(error) = crate::setup::from_conda_forge(&[(name, version)], &prefix)
-    {
+    if let Some(program) = shell::find(name) {
+        return Ok(program);
+    }
+    let (directory, package) = (format!("{name}-{version}"), format!("{name}={version}"));
+    let prefix = conda::install(&directory, &[&package]).or_else(|error| {
         eprintln!("{error:#}");
-    }
-    if !program.exists() {
-        shell::run(&mut shell::cargo_install(name, version, &prefix))?;
-    }
-    Ok(program)
+        setup::install_once(&directory, &package, |prefix| shell::run(&mut shell::cargo_install(name, version, prefix)))
+    })?;
+    Ok(prefix.join("bin").join(name))
 }
 
 /// The list of advisories is fetched each time. A machine that cannot reach it checks everything else.

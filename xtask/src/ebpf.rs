@@ -71,7 +71,7 @@ pub fn run(args: Args) -> Result<()> {
 /// Builds the object from source, installing a compiler if allowed, without changing the stored one.
 pub fn fresh() -> Result<Fresh> {
     if Toolchain::find().is_err() {
-        setup::install(PACKAGES);
+        setup::system::install(PACKAGES);
     }
     let toolchain = match Toolchain::find() {
         Ok(toolchain) => toolchain,
@@ -187,15 +187,9 @@ fn flags(linker: &Path) -> Result<Vec<String>> {
 }
 
 fn linker() -> Result<PathBuf> {
-    let tools = shell::target().join("tools");
-    let linker = tools.join("bin/bpf-linker");
-    let is_there = Command::new(&linker).arg("--version").output();
-    if is_there.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains(LINKER_VERSION)) {
-        return Ok(linker);
-    }
     // The compiler's LLVM does the work, so optimizing the linker itself would only cost time.
-    shell::run(&mut shell::cargo_install("bpf-linker", LINKER_VERSION, &tools))?;
-    Ok(linker)
+    let install = |prefix: &Path| shell::run(&mut shell::cargo_install("bpf-linker", LINKER_VERSION, prefix));
+    Ok(setup::install_once("bpf-linker", LINKER_VERSION, install)?.join("bin/bpf-linker"))
 }
 
 /// Removes debug information, which is nine tenths of the object.

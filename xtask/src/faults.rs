@@ -5,9 +5,10 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
+use crate::setup::{system, unpacked};
 use crate::{build, children, setup, shell};
 
-#[derive(clap::Args)]
+#[derive(clap::Args, Clone)]
 #[command(disable_help_flag = true)]
 pub struct Args {
     /// See `cargo xtask faults --help`; or `check FILE`, to check a saved history again
@@ -16,10 +17,14 @@ pub struct Args {
 }
 
 impl Args {
+    /// Returns true if the command line has one of these options.
+    pub fn has_any(&self, options: &[&str]) -> bool {
+        self.rest.iter().filter_map(|word| word.split('=').next()).any(|name| options.contains(&name))
+    }
+
     /// Adds an option with a path, unless the command line has that option or only asks for help.
     pub fn default_to(&mut self, option: &str, path: impl FnOnce() -> Result<PathBuf>) -> Result<()> {
-        let has = |name: &str| self.rest.iter().any(|word| word.split('=').next() == Some(name));
-        if ![option, "--help", "-h"].into_iter().any(has) {
+        if !self.has_any(&[option, "--help", "-h"]) {
             self.rest.push(format!("{option}={}", path()?.display()));
         }
         Ok(())
@@ -28,7 +33,8 @@ impl Args {
 
 pub fn run(mut args: Args) -> Result<()> {
     if args.rest.first().is_none_or(|word| word != "check") {
-        ensure!(setup::bring(setup::FAULTS)?, "programs that the fault suite needs are missing");
+        ensure!(system::bring(system::FAULTS), "programs that the fault suite needs are missing");
+        unpacked::provide(&[unpacked::REDIS])?;
         args.default_to("--daemon", || build::daemon("dev"))?;
         if let Err(error) = args.default_to("--memcached", setup::newer_memcached) {
             eprintln!("cannot install memcached 1.6.27 or later, its scenarios will fail: {error:#}");

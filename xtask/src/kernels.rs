@@ -16,7 +16,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-use crate::{children, setup, shell, test};
+use crate::setup::system::{self, Need, need};
+use crate::setup::unpacked;
+use crate::{children, shell, test};
 
 #[derive(clap::Args, Default)]
 pub struct Args {
@@ -73,20 +75,19 @@ const MACHINES_MAX: usize = 4;
 const NEVER_ENDED: &str = "FAILED: never ended";
 
 /// Programs needed to build the image and to run it.
-const NEEDS: &[setup::Need] = &[
-    setup::Need { program: "qemu-system-x86_64", package: "qemu-system-x86" },
-    setup::Need { program: "busybox", package: "busybox-static" },
-    setup::Need { program: "redis-server", package: "redis-server" },
-    setup::Need { program: "memcached", package: "memcached" },
-    setup::Need { program: "python3", package: "python3" },
-    setup::Need { program: "strip", package: "binutils" },
-    setup::Need { program: "ip", package: "iproute2" },
-    setup::Need { program: "dpkg", package: "dpkg" },
-    setup::Need { program: "xz", package: "xz-utils" },
+const NEEDS: &[Need] = &[
+    need("qemu-system-x86_64", "qemu-system-x86"),
+    need("busybox", "busybox-static"),
+    need("python3", "python3"),
+    need("strip", "binutils"),
+    need("ip", "iproute2"),
+    need("dpkg", "dpkg"),
+    need("xz", "xz-utils"),
 ];
 
 pub fn run(args: Args) -> Result<()> {
-    if !setup::bring(NEEDS)? {
+    unpacked::provide(&[unpacked::REDIS, unpacked::MEMCACHED])?;
+    if !system::bring(NEEDS) {
         bail!("required programs are missing (see above)");
     }
     let (daemon, tests) = programs()?;
@@ -132,7 +133,8 @@ struct Outcome {
 /// One machine uses one core, so the tests are divided among several.
 fn one(kernel: &Kernel, daemon: &Path, tests: &Path, names: &[String], args: &Args) -> Result<Outcome> {
     let place = shell::target().join("kernels").join(kernel.name);
-    let files = packages::unpack(kernel, &place)?;
+    fs::create_dir_all(&place)?;
+    let files = packages::unpack(kernel, &shell::tools().join("kernels").join(kernel.name))?;
     let machines = thread::available_parallelism().map_or(1, NonZeroUsize::get).min(MACHINES_MAX).min(names.len());
     let mut boots = Vec::new();
     for number in 0..machines {

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::{shell, tidy};
 
-#[derive(clap::Args, Default)]
+#[derive(clap::Args)]
 pub struct Args {
     /// Fix what can be fixed automatically
     #[arg(long)]

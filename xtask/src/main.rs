@@ -53,7 +53,9 @@ enum Task {
     Tidy(tidy::Args),
     /// Check that every dependency is used and allowed, as far as the programs for that are installed
     Dependencies(dependencies::Args),
-    /// Run all tests, after installing the datastores that they need
+    /// Put the datastores, clients and programs that the tests need into the user's cache
+    Setup(setup::Args),
+    /// Run the tests, after `setup`
     Test(test::Args),
     /// Run real libraries against a Redis and against clusters, and compare the results
     Apps(apps::Args),
@@ -61,8 +63,8 @@ enum Task {
     Sim(sim::Args),
     /// Run real clusters under faults, and check what their clients saw
     Faults(faults::Args),
-    /// Upgrade a cluster from the previous release, node by node, under a checked load
-    Upgrade(faults::Args),
+    /// Upgrade a cluster from an earlier release, node by node, under a checked load
+    Upgrade(upgrade::Args),
     /// Install the Helm chart on a real control plane, and change it under a checked load
     Chart(faults::Args),
     /// Run the parsers on random input
@@ -71,7 +73,7 @@ enum Task {
     Docs(docs::Args),
     /// Measure this node and compare it with the alternatives
     Bench(bench::Args),
-    /// Run every check that a change must pass
+    /// Run the checks that a change must pass, or with --full all checks
     Ci(ci::Args),
 }
 
@@ -86,6 +88,7 @@ fn main() -> ExitCode {
         Task::Lint(args) => lint::run(args),
         Task::Tidy(args) => tidy::run(args),
         Task::Dependencies(args) => dependencies::run(args),
+        Task::Setup(args) => setup::run(args),
         Task::Test(args) => test::run(args),
         Task::Apps(args) => apps::run(args),
         Task::Sim(args) => sim::run(args),

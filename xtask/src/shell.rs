@@ -1,10 +1,11 @@
 //! Common functions: paths of the repository, and running other programs with useful error messages.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{env, fs};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 const TARGET_DIR: &str = "CARGO_TARGET_DIR";
 
@@ -25,6 +26,24 @@ pub fn cache() -> PathBuf {
     let of_user =
         absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME").filter(|home| home.is_dir())?.join(".cache")));
     of_user.map_or_else(target, |directory| directory.join("dynomite"))
+}
+
+/// Returns the directory of the tools that `setup` provides. tests/harness/need.rs finds it by the same rule.
+pub fn tools() -> PathBuf {
+    cache().join("tools")
+}
+
+/// Returns the directory of the scripts that start tools in place of programs that the machine lacks.
+pub fn launchers() -> PathBuf {
+    tools().join("path")
+}
+
+/// Returns the PATH for other programs, which begins with the launchers.
+pub fn search_path() -> OsString {
+    let mut path = launchers().into_os_string();
+    path.push(":");
+    path.push(env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into()));
+    path
 }
 
 /// Returns the cargo that runs this program, with the repository as working directory.
@@ -53,7 +72,7 @@ pub fn cargo_install(name: &str, version: &str, root: &Path) -> Command {
 /// Returns a command that runs in the top directory of the repository, without standard input.
 pub fn program(name: &str) -> Command {
     let mut command = Command::new(name);
-    command.current_dir(root()).stdin(Stdio::null());
+    command.current_dir(root()).stdin(Stdio::null()).env("PATH", search_path());
     if env::var_os(TARGET_DIR).is_some() {
         // A relative path would name another directory from there.
         command.env(TARGET_DIR, target());
@@ -72,8 +91,15 @@ pub fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Searches PATH for a program, and also the directories for daemons, which Debian omits from the PATH of ordinary
-/// users.
+/// Joins the errors into one, with a line for each.
+pub fn all(results: impl IntoIterator<Item = Result<()>>) -> Result<()> {
+    let errors: Vec<_> = results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
+    ensure!(errors.is_empty(), "{}", errors.join("\n"));
+    Ok(())
+}
+
+/// Searches the user's PATH for an installed program, and also the directories for daemons, which Debian omits from the
+/// PATH of ordinary users.
 pub fn find(name: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     env::split_paths(&path)

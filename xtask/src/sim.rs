@@ -15,9 +15,14 @@ pub struct Args {
 }
 
 pub fn run(args: Args) -> Result<()> {
-    let (program, rest) = match args.rest.split_first() {
-        Some((first, rest)) if first == "log" => ("log-simulation", rest),
-        _ => ("simulation", &args.rest[..]),
-    };
+    let (program, rest) = split(&args.rest);
     shell::run(Command::new(build::program(&format!("dynomite-{program}"), program, "dev")?).args(rest))
+}
+
+/// Returns the program that a command line asks for, and its arguments.
+pub fn split(words: &[String]) -> (&'static str, &[String]) {
+    match words.split_first() {
+        Some((first, rest)) if first == "log" => ("log-simulation", rest),
+        _ => ("simulation", words),
+    }
 }

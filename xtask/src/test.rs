@@ -3,12 +3,13 @@
 
 mod arm;
 mod lists;
+mod namespace;
 mod programs;
 mod runner;
 
 use std::num::NonZeroUsize;
 use std::process::Command;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{env, fs, thread};
 
 use anyhow::{Context, Result, bail};
@@ -21,7 +22,7 @@ use runner::{Limits, Outcome, Verdict};
 
 #[derive(clap::Args, Default)]
 pub struct Args {
-    /// Only tests whose names contain one of these texts, kernel tests included
+    /// Only tests whose names contain one of these texts, long ones included
     filters: Vec<String>,
     /// Only this package
     #[arg(long, short)]
@@ -32,7 +33,7 @@ pub struct Args {
     /// Only the unit tests of the libraries
     #[arg(long)]
     lib: bool,
-    /// The kernel tests, too. They need root and run one at a time
+    /// Also the tests that tests/schedule.txt calls long. Those of the kernel need root
     #[arg(long)]
     all: bool,
     /// Build for 64-bit Arm, and run the unit tests and a sample of `e2e` in qemu. Filters choose among all of `e2e`
@@ -44,7 +45,7 @@ pub struct Args {
     /// The most tests that run at once [default: four for each core]
     #[arg(long, short)]
     jobs: Option<NonZeroUsize>,
-    /// Do not install anything
+    /// Do not install anything, and skip the tests whose tools are missing
     #[arg(long)]
     no_setup: bool,
     /// Options of Rust's test harness, after `--`: `--exact`, `--skip TEXT`, `--nocapture`
@@ -58,9 +59,6 @@ pub const SEED: &str = "DYNOMITE_SEED";
 /// The environment variable with the daemon that the tests start, if not the one that is built with them.
 pub const BINARY: &str = "DYNOMITE_BINARY";
 
-/// The test program that runs only on request.
-const LONG_SUITE: &str = "kernel";
-
 /// A test that takes longer than this hangs. The slowest one takes a minute.
 const TEST_TIME_MAX: Duration = Duration::from_secs(600);
 
@@ -71,14 +69,14 @@ impl Args {
         has_words || self.lib || self.arm || self.package.is_some()
     }
 
-    fn wants(&self, test: &Test) -> bool {
+    fn wants(&self, test: &Test, schedule: &Schedule) -> bool {
         if self.arm && self.filters.is_empty() && !arm::is_default(test) {
             return false;
         }
         let program = &test.program;
         let is_named = self.programs.contains(&program.name);
         let is_of_kind = is_named || (self.lib && program.is_library) || (self.programs.is_empty() && !self.lib);
-        let is_too_long = program.name == LONG_SUITE && !(self.all || is_named || !self.filters.is_empty());
+        let is_too_long = schedule.is_long(test) && !(self.all || is_named || !self.filters.is_empty());
         is_of_kind && !is_too_long && self.package.as_ref().is_none_or(|package| *package == program.package)
     }
 }
@@ -88,20 +86,16 @@ pub fn run(args: Args) -> Result<()> {
     println!("seed: {SEED}={seed}");
     let (schedule, expected) = (Schedule::read()?, ExpectedSkips::read()?);
     let arch = if args.arm { Arch::Arm64.resolved() } else { Arch::Native };
+    let start = Instant::now();
     if !args.no_setup {
         arch.bring()?;
-    }
-    let built = thread::scope(|scope| {
-        // Installing mostly waits for the network, so the compiler works meanwhile.
-        if !args.no_setup {
-            scope.spawn(|| {
-                let _ = setup::bring(setup::TESTS);
-                setup::bring_clients();
-                setup::bring_newer_datastores();
-            });
+        if let Err(error) = setup::for_tests() {
+            bail!("tools of the tests are missing:\n{error:#}\nWith --no-setup, the tests that need them are skipped.");
         }
-        if args.arm { programs::build_for(arch, arm::E2E) } else { programs::build(&args.programs, args.lib) }
-    })?;
+    }
+    let build_start = Instant::now();
+    let built = if args.arm { programs::build_for(arch, arm::E2E) } else { programs::build(&args.programs, args.lib) }?;
+    let tests_start = Instant::now();
     let all = built.tests(&[&args.filters[..], &args.rest[..]].concat())?;
     if !args.is_selective() {
         schedule.check(&all)?;
@@ -110,7 +104,7 @@ pub fn run(args: Args) -> Result<()> {
     if !args.is_selective() || (args.arm && args.filters.is_empty() && args.rest.is_empty()) {
         arm::check(&all, args.arm)?;
     }
-    let (tests, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|test| args.wants(test));
+    let (tests, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|test| args.wants(test, &schedule));
     let daemon = if arch == Arch::Native { built.daemon } else { arm::emulated(&built.daemon)? };
     let daemon = env::var_os(BINARY).map_or(Ok(daemon), std::path::absolute).context(BINARY)?;
     let with_environment = |mut command: Command| {
@@ -122,15 +116,24 @@ pub fn run(args: Args) -> Result<()> {
     let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
     let most = args.jobs.map_or(4 * cores, NonZeroUsize::get);
     let limits = Limits { least: cores.min(most), most, time: TEST_TIME_MAX };
-    let jobs = schedule.order(&tests).into_iter().map(|(test, is_alone)| runner::Job {
+    let job = |test: &Test, is_alone: bool, command: Command| runner::Job {
         name: test.id(),
-        command: with_environment(test.command()),
+        command: with_environment(command),
         // One emulated cluster needs all cores of a small machine.
         is_alone: is_alone || (arch != Arch::Native && test.program.name == arm::E2E),
-    });
+    };
     let shows_output = args.rest.iter().any(|word| ["--nocapture", "--no-capture", "--show-output"].contains(&&**word));
     let logs = shell::target().join(format!("tmp/tests-{}", std::process::id()));
-    let outcomes = runner::run(jobs.collect(), &limits, &logs, |outcome| print(outcome, shows_output))?;
+    let run_all = |jobs| runner::run(jobs, &limits, &logs, |outcome| print(outcome, shows_output));
+    let order = schedule.order(&tests);
+    let mut outcomes = run_all(order.iter().map(|&(test, is_alone)| job(test, is_alone, test.command())).collect())?;
+    if outcomes.iter().any(namespace::is_needed) && namespace::is_available() {
+        println!("The tests that lacked the right to make a namespace now run in a user namespace.");
+        let names: Vec<_> = outcomes.extract_if(.., |it| namespace::is_needed(it)).map(|it| it.name).collect();
+        let skipped = order.iter().filter(|(test, _)| names.contains(&test.id()));
+        let jobs = skipped.map(|&(test, is_alone)| job(test, is_alone, namespace::around(&test.command())));
+        outcomes.extend(run_all(jobs.collect())?);
+    }
     write_times(&outcomes)?;
 
     let examples = match args.is_selective() {
@@ -138,8 +141,14 @@ pub fn run(args: Args) -> Result<()> {
         false => shell::run(with_environment(shell::dev_cargo()).args(["test", "--quiet", "--workspace", "--doc"])),
     };
     if !args.is_selective() && !args.all {
-        println!("The kernel tests are a command of their own: cargo xtask test --test {LONG_SUITE}");
+        println!("`cargo xtask test --all` adds {} tests: the long walks, and those of the kernel.", others.len());
     }
+    println!(
+        "time: {} s for the set-up, {} s for the build, {} s for the tests",
+        build_start.duration_since(start).as_secs(),
+        tests_start.duration_since(build_start).as_secs(),
+        tests_start.elapsed().as_secs()
+    );
     conclude(&outcomes, others.len(), args.strict.then_some(&expected), seed).and(examples)
 }
 
@@ -236,8 +245,10 @@ mod tests {
     }
 
     #[test]
-    fn kernel_tests_run_on_request() {
-        let wanted = |args: Args| ["e2e", "kernel"].map(|program| args.wants(&Test::named(program, "order::random")));
+    fn long_tests_run_on_request() {
+        let schedule = Schedule::parse("alone kernel\nlong kernel").unwrap();
+        let wanted =
+            |args: Args| ["e2e", "kernel"].map(|program| args.wants(&Test::named(program, "order::random"), &schedule));
         assert_eq!(wanted(Args::default()), [true, false]);
         assert_eq!(wanted(Args { all: true, ..Args::default() }), [true, true]);
         assert_eq!(wanted(Args { programs: vec!["kernel".into()], ..Args::default() }), [false, true]);

@@ -1,9 +1,8 @@
 //! Differences that the effects of the log alone would not remove.
 
-use std::process::Command;
 use std::time::Duration;
 
-use dynomite_tests::need::need;
+use dynomite_tests::need::faketime_library;
 use dynomite_tests::resp::request;
 use dynomite_tests::{Client, Cluster, Shape, Value, until};
 use tempfile::TempDir;
@@ -137,13 +136,12 @@ fn a_library_survives_an_earlier_flush_on_the_other_side() {
 
 #[test]
 fn keys_return_that_have_expired_while_the_clock_was_ahead() {
-    let Some(faketime) = need("faketime") else { return };
+    let Some(library) = faketime_library() else { return };
     let Some(mut cluster) = start(Shape::log(1, 3, 1).line("compare_percent: 0")) else { return };
-    let library = Command::new(faketime).args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]).output().unwrap().stdout;
     let clock = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&clock, "+1h").unwrap();
     let variables = [
-        ("LD_PRELOAD", str::from_utf8(&library).unwrap().trim()),
+        ("LD_PRELOAD", library.as_str()),
         ("FAKETIME_TIMESTAMP_FILE", clock.path().to_str().unwrap()),
         ("FAKETIME_CACHE_DURATION", "1"),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),

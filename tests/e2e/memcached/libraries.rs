@@ -40,7 +40,7 @@ fn memccapable_passes_with_the_text_protocol() {
 #[test]
 fn the_integration_tests_of_pymemcache_pass_except_for_cache_memlimit() {
     with_follower(|node| {
-        let Some(mut pytest) = python("python3", "pymemcache, pytest", false) else { return };
+        let Some(mut pytest) = python("pymemcache, pytest") else { return };
         pytest.current_dir(tools().join("python/pymemcache/test"));
         // pytest cuts the lines of its summary at the terminal's width.
         pytest.env("COLUMNS", "300").env("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1");

@@ -29,7 +29,7 @@ impl Builder {
         let release = debian_release(&system).context("it is built only on Debian")?.to_owned();
         let trial = shell::program("unshare").args(NAMESPACES).arg("true").output().context("unshare")?;
         ensure!(trial.status.success(), "{}", String::from_utf8_lossy(&trial.stderr).trim());
-        ensure!(setup::bring(setup::IMAGE)?, "a program that builds or runs it is missing");
+        ensure!(setup::system::bring(setup::system::IMAGE), "a program that builds or runs it is missing");
         Ok(Builder { release })
     }
 

@@ -1,8 +1,8 @@
 # Installs, starts, upgrades and purges the package in a copy of this system that is thrown away: nothing outside of the
 # mount and network namespaces changes. Then it installs the tarball as docs/install.md says. Arguments: the package, the
-# tarball, an empty directory.
+# tarball, an empty directory, the directory of the tools.
 set -eu
-package=$1 tarball=$2 place=$3
+package=$1 tarball=$2 place=$3 tools=$4
 say() { echo "== $*"; }
 fail() { echo "FAILED: $*" >&2; exit 1; }
 
@@ -12,6 +12,9 @@ mount -t overlay overlay -o "lowerdir=/,upperdir=$place/changed,workdir=$place/w
 mount -t proc proc "$place/system/proc"
 mount --bind /dev "$place/system/dev"
 mount -t tmpfs tmpfs "$place/system/run"
+# Redis may be among the tools, and the overlay shows no other file system than the root's.
+mkdir -p "$tools" "$place/system$tools"
+mount --bind -o ro "$tools" "$place/system$tools"
 mkdir -p "$place/system/tmp/package"
 cp "$package" "$place/system/tmp/package/first.deb"
 cp "$tarball" "$place/system/tmp/package"

@@ -12,7 +12,7 @@ use std::{fs, thread};
 use anyhow::{Context, Result, bail};
 
 use crate::arch::Arch;
-use crate::setup::{self, tools};
+use crate::setup::{self, system, unpacked};
 use crate::{build, shell};
 
 #[derive(clap::Args)]
@@ -58,9 +58,12 @@ pub fn run(args: Args) -> Result<()> {
     let _ = fs::remove_dir_all(&place);
     fs::create_dir_all(&place)?;
     let mut outcome = Outcome::default();
-    let checks = args.check && setup::bring(setup::PACKAGES)?;
+    let checks = args.check && system::bring(system::PACKAGES);
+    if checks {
+        unpacked::provide(&[unpacked::REDIS])?;
+    }
     if args.check && !checks {
-        outcome.gaps.push("NOT CHECKED: any file (apt-get install lintian redis-server)".to_owned());
+        outcome.gaps.push("NOT CHECKED: any file (apt-get install lintian iproute2)".to_owned());
     }
     for arch in args.architectures() {
         match arch.bring() {
@@ -175,15 +178,15 @@ fn packages(arch: Arch, profile: &str, place: &Path, others: &[PathBuf]) -> Resu
 }
 
 fn cargo_deb() -> Result<PathBuf> {
-    let own = tools().join("bin/cargo-deb");
-    let installed = || [shell::find("cargo-deb"), own.is_file().then(|| own.clone())].into_iter().flatten().next();
-    if let Some(program) = installed() {
+    if let Some(program) = shell::find("cargo-deb") {
         return Ok(program);
     }
     // It has little to do, and is built in half a minute without optimization.
-    let mut command = shell::cargo_install("cargo-deb", CARGO_DEB, &tools());
-    shell::run(command.args(["--no-default-features", "--features", "debug-id"]))?;
-    installed().context("cargo-deb is not there")
+    let prefix = setup::install_once("cargo-deb", CARGO_DEB, |prefix| {
+        let mut command = shell::cargo_install("cargo-deb", CARGO_DEB, prefix);
+        shell::run(command.args(["--no-default-features", "--features", "debug-id"]))
+    })?;
+    Ok(prefix.join("bin/cargo-deb"))
 }
 
 /// For every other Linux: unpack it anywhere.
@@ -270,7 +273,7 @@ fn install(package: &Path, tarball: &Path, place: &Path) -> Result<bool> {
     }
     fs::create_dir_all(place)?;
     let own = ["--mount", "--net", "--pid", "--fork", "--kill-child", "sh", "xtask/src/dist/install.sh"];
-    shell::run(shell::program("unshare").args(own).args([package, tarball, place]))?;
+    shell::run(shell::program("unshare").args(own).args([package, tarball, place]).arg(shell::tools()))?;
     fs::remove_dir(place)?;
     Ok(true)
 }

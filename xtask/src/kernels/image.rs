@@ -9,6 +9,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use super::packages::Files;
+use crate::setup::unpacked;
 use crate::shell;
 
 /// Modules that the tests need and that are not built into these kernels, in loading order.
@@ -18,7 +19,7 @@ const MODULES: &[&str] = &["veth", "8021q", "bridge"];
 pub const LOG: &str = "kernel_log";
 
 /// Programs of this machine that the tests run.
-const PROGRAMS: &[&str] = &["redis-server", "memcached", "ip", "setpriv", "unshare", "nsenter", "prlimit"];
+const PROGRAMS: &[&str] = &["ip", "setpriv", "unshare", "nsenter", "prlimit"];
 
 /// Prints the file of the interpreter, then those of the modules that a Python client with sockets needs.
 const PYTHON_FILES: &str = "import encodings.idna, os, select, socket, sys
@@ -38,6 +39,10 @@ pub fn write(to: &Path, files: &Files, daemon: &Path, tests: &Path, names: &[Str
         if let Some(program) = shell::find(name) {
             image.program(&format!("bin/{name}"), &program)?;
         }
+    }
+    for (name, tool) in [("redis-server", unpacked::REDIS), ("memcached", unpacked::MEMCACHED)] {
+        let program = unpacked::program_in(&tool.root(), name).or_else(|| shell::find(name)).context(name)?;
+        image.program_of_tree(&format!("bin/{name}"), &program, Some(&tool.root()))?;
     }
     add_python(&mut image)?;
     let mut modules = Vec::new();
@@ -60,7 +65,8 @@ pub fn write(to: &Path, files: &Files, daemon: &Path, tests: &Path, names: &[Str
 
 /// Adds Python without the rest of its library, which is larger than everything else in the image.
 fn add_python(image: &mut Image) -> Result<()> {
-    let output = shell::program("python3").args(["-I", "-S", "-c", PYTHON_FILES]).output().context("python3")?;
+    let python = shell::find("python3").context("python3")?;
+    let output = Command::new(python).args(["-I", "-S", "-c", PYTHON_FILES]).output().context("python3")?;
     ensure!(output.status.success(), "python3: {}", String::from_utf8_lossy(&output.stderr));
     let files = String::from_utf8(output.stdout)?;
     let mut files = files.lines();
@@ -221,11 +227,21 @@ impl Image {
 
     /// Adds a program and the libraries it is linked to, at the paths where it expects them.
     fn program(&mut self, at: &str, from: &Path) -> Result<()> {
+        self.program_of_tree(at, from, None)
+    }
+
+    /// The same for a program that may have libraries in a tree of unpacked packages. They get their installed paths.
+    fn program_of_tree(&mut self, at: &str, from: &Path, root: Option<&Path>) -> Result<()> {
         self.file(at, from, 0o755)?;
-        let output = Command::new("ldd").arg(from).output().context("ldd")?;
+        let mut ldd = Command::new("ldd");
+        if let Some(root) = root {
+            ldd.env("LD_LIBRARY_PATH", unpacked::library_path(root)?);
+        }
+        let output = ldd.arg(from).output().context("ldd")?;
         let libraries = String::from_utf8_lossy(&output.stdout).into_owned();
         for word in libraries.split_whitespace().filter(|word| word.starts_with('/')) {
-            self.file(word, Path::new(word), 0o755)?;
+            let installed = root.and_then(|root| word.strip_prefix(root.to_str()?)).unwrap_or(word);
+            self.file(installed, Path::new(word), 0o755)?;
         }
         Ok(())
     }

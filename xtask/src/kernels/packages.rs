@@ -1,4 +1,4 @@
-//! Finds, downloads and unpacks the package of a kernel. The result is kept below `target/kernels`.
+//! Finds, downloads and unpacks the package of a kernel. The result is kept among the tools.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,6 +17,7 @@ pub struct Files {
 }
 
 pub fn unpack(kernel: &Kernel, place: &Path) -> Result<Files> {
+    let _lock = crate::setup::lock(place)?;
     if let Ok(files) = files(place) {
         let release = files.modules.file_name().unwrap_or_default().display();
         if is_defective(kernel.package) || !is_defective(&format!("linux-image-{release}")) {
@@ -25,7 +26,7 @@ pub fn unpack(kernel: &Kernel, place: &Path) -> Result<Files> {
         fs::remove_dir_all(place)?;
     }
     fs::create_dir_all(place)?;
-    let apt = Apt::new(kernel.release, place)?;
+    let apt = Apt::new(kernel.release)?;
     let package = match is_defective(kernel.package) {
         true => kernel.package.to_owned(),
         false => newest(&apt.names(kernel.package)?, kernel.package).context("no such package at the mirrors")?,

@@ -41,7 +41,7 @@ mod tests {
 
     /// Returns CI's arguments, and names of tests: one for each filter, and `others` more.
     fn of_ci(others: usize) -> (Args, Vec<String>) {
-        let args = Line::parse_from(crate::ci::KERNELS).args;
+        let args = Line::parse_from(crate::ci::steps::KERNELS.split(' ')).args;
         let all = args.filter.iter().cloned().chain((0..others).map(|number| format!("new::test_{number}"))).collect();
         (args, all)
     }

@@ -1,5 +1,5 @@
 //! Lints Python and JavaScript files with ruff and eslint, and checks the types of those that are not tests with mypy
-//! and tsc. A tool is installed below `target/tools` when the first file needs it.
+//! and tsc. A tool is installed in the user's cache when the first file needs it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Result, bail};
 
-use crate::setup::{self, Need};
+use crate::setup::{self, clients, conda};
 use crate::{shell, tidy};
 
 /// These files are older than the checks, and stay as they are. Add no file here.
@@ -110,15 +110,15 @@ fn tsc(_: bool) -> Result<Command> {
 }
 
 fn pip_install(package: &str) -> Result<PathBuf> {
-    install_once(package, setup::PIP, |place| {
-        let mut command = shell::program("python3");
-        command.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]);
-        shell::run(command.env("PIP_ROOT_USER_ACTION", "ignore").arg("--target").arg(place).arg(package))
+    install_once(package, |place| {
+        conda::python()?;
+        shell::run(clients::pip_install(place).args(["--no-compile", package]))
     })
 }
 
 fn npm_install(packages: &[&str]) -> Result<PathBuf> {
-    install_once(&packages.join(" "), setup::NPM, |place| {
+    install_once(&packages.join(" "), |place| {
+        conda::node()?;
         fs::write(place.join("package.json"), "{ \"private\": true }\n")?;
         let mut command = shell::program("npm");
         command.arg("--prefix").arg(place).args(["install", "--no-audit", "--no-fund", "--ignore-scripts"]);
@@ -127,10 +127,10 @@ fn npm_install(packages: &[&str]) -> Result<PathBuf> {
 }
 
 /// Returns the directory of these packages, which is named after them and their versions.
-fn install_once(packages: &str, installer: Need, install: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
+fn install_once(packages: &str, install: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
     let words = packages.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '.');
     let name = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
-    setup::install_once(&name, packages, installer, install)
+    setup::install_once(&name, packages, install)
 }
 
 #[cfg(test)]

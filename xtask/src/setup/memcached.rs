@@ -1,12 +1,13 @@
-//! Provides a memcached that is new enough for the replication log, as `target/tools/bin/memcached`.
+//! Provides a memcached that is new enough for the replication log, as `bin/memcached` among the tools.
 
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::env;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::{env, fs};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{install_once, need, tools};
+use super::{install_once, launch, quoted, version, write_launcher};
 use crate::apt::Apt;
 use crate::shell;
 
@@ -20,29 +21,28 @@ const PACKAGES: &[&str] =
 
 /// Returns a script that becomes the system's memcached if that is new enough, and otherwise that of `RELEASE`.
 pub fn newer_memcached() -> Result<PathBuf> {
-    let script = tools().join("bin/memcached");
-    if is_new_enough(&script) {
+    let script = shell::tools().join("bin/memcached");
+    if is_new_enough(launch(&script)) {
         return Ok(script);
     }
-    let command = match shell::find("memcached").filter(|program| is_new_enough(program)) {
+    let command = match shell::find("memcached").filter(|program| is_new_enough(Command::new(program))) {
         Some(program) => quoted(&program),
         None => {
             let versions = format!("{RELEASE} {}", PACKAGES.join(" "));
-            let place = install_once("memcached", &versions, need("apt-get", "apt"), unpack)?;
+            let place = install_once("memcached", &versions, unpack)
+                .context("install memcached 1.6.27 or later, which cannot be unpacked")?;
             let [loader, libraries, program] =
                 ["memcached", &libraries(), "usr/bin/memcached"].map(|path| quoted(&place.join(path)));
             format!("{loader} --library-path {libraries} {program}")
         }
     };
-    fs::create_dir_all(tools().join("bin"))?;
-    fs::write(&script, format!("#!/bin/sh\nexec {command} \"$@\"\n"))?;
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
-    ensure!(is_new_enough(&script), "{} does not start, or is too old", script.display());
+    write_launcher(&script, &format!("exec {command}"))?;
+    ensure!(is_new_enough(launch(&script)), "{} does not start, or is too old", script.display());
     Ok(script)
 }
 
 fn unpack(place: &Path) -> Result<()> {
-    Apt::new(Some(RELEASE), place)?.unpack(PACKAGES, place)?;
+    Apt::new(Some(RELEASE))?.unpack(PACKAGES, place)?;
     let is_loader = |file: &PathBuf| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("ld-"));
     let loader =
         shell::entries(&place.join(libraries()))?.into_iter().find(is_loader).context("libc6 has no loader")?;
@@ -54,16 +54,6 @@ fn libraries() -> String {
     format!("usr/lib/{}-linux-gnu", env::consts::ARCH)
 }
 
-fn quoted(path: &Path) -> String {
-    format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"))
-}
-
-fn is_new_enough(program: &Path) -> bool {
-    let output = shell::program(&program.to_string_lossy()).arg("-V").output();
-    output.is_ok_and(|output| version(&String::from_utf8_lossy(&output.stdout))[..] >= VERSION_MIN[..])
-}
-
-/// Returns the numbers in a line such as `memcached 1.6.38`.
-fn version(line: &str) -> Vec<u32> {
-    line.split(|letter: char| !letter.is_ascii_digit()).filter_map(|number| number.parse().ok()).collect()
+fn is_new_enough(mut memcached: Command) -> bool {
+    version(memcached.arg("-V"))[..] >= VERSION_MIN[..]
 }

@@ -14,6 +14,8 @@ const SKIPS: &str = "tests/skips.txt";
 pub struct Schedule {
     /// The first rule that matches a test applies.
     rules: Vec<(Phase, String)>,
+    /// The prefixes of the tests that run only on request.
+    long: Vec<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,13 +32,22 @@ impl Schedule {
         Schedule::parse(&read(SCHEDULE)?).context(SCHEDULE)
     }
 
-    fn parse(text: &str) -> Result<Schedule> {
-        let rule = |line: &str| match line.split_once(' ') {
-            Some(("first", prefix)) => Ok((Phase::First, prefix.to_owned())),
-            Some(("alone", prefix)) => Ok((Phase::Alone, prefix.to_owned())),
-            _ => bail!("`{line}` is neither `first PREFIX` nor `alone PREFIX`"),
-        };
-        Ok(Schedule { rules: entries(text).map(rule).collect::<Result<_>>()? })
+    pub fn parse(text: &str) -> Result<Schedule> {
+        let mut schedule = Schedule { rules: Vec::new(), long: Vec::new() };
+        for line in entries(text) {
+            match line.split_once(' ') {
+                Some(("first", prefix)) => schedule.rules.push((Phase::First, prefix.to_owned())),
+                Some(("alone", prefix)) => schedule.rules.push((Phase::Alone, prefix.to_owned())),
+                Some(("long", prefix)) => schedule.long.push(prefix.to_owned()),
+                _ => bail!("`{line}` is not `first PREFIX`, `alone PREFIX` or `long PREFIX`"),
+            }
+        }
+        Ok(schedule)
+    }
+
+    pub fn is_long(&self, test: &Test) -> bool {
+        let id = test.id();
+        self.long.iter().any(|prefix| id.starts_with(prefix))
     }
 
     /// Returns the tests in the order of their start, each with whether it runs alone.
@@ -53,7 +64,7 @@ impl Schedule {
 
     /// Fails for a rule that matches no test: a renamed test would silently lose its place.
     pub fn check(&self, all: &[Test]) -> Result<()> {
-        check(SCHEDULE, self.rules.iter().map(|(_, prefix)| prefix), all)
+        check(SCHEDULE, self.rules.iter().map(|(_, prefix)| prefix).chain(&self.long), all)
     }
 }
 
