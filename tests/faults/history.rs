@@ -151,6 +151,10 @@ pub enum Event {
     Unavailable(String),
     Stray(String),
     Interrupted(String),
+    /// The lost writes that `admin check` reports in the end.
+    Checked {
+        losses: Vec<String>,
+    },
 }
 
 #[derive(Debug, Default, PartialEq)]

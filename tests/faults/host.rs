@@ -6,6 +6,7 @@ use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
@@ -307,6 +308,13 @@ impl Host {
             stream.read_to_string(&mut reply)?;
             Ok(reply)
         })
+    }
+
+    /// Runs `dynomite admin` on the host.
+    pub fn admin(&self, arguments: &[&str]) -> io::Result<Output> {
+        let mut command = Command::new(self.directory.join("dynomite"));
+        command.args(["admin", "-a", &STATS.to_string()]).args(arguments);
+        self.namespace.run(|| command.output())
     }
 
     /// Changes the node's file. A running node is not affected.

@@ -3,6 +3,7 @@
 
 mod changes;
 mod continuity;
+mod losses;
 
 use std::io;
 use std::num::NonZeroU64;
@@ -74,6 +75,7 @@ pub fn record(
     recorder.run_schedule(seed)?;
     recorder.record_errors();
     recorder.settle(quiet_time)?;
+    recorder.record_reported_losses()?;
     Ok(recorder.history)
 }
 

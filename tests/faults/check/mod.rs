@@ -1,8 +1,8 @@
 //! The checkers: pure functions from a history to its anomalies, one for each data type.
 //!
 //! Every checker is sound: it reports only what no execution could explain. A request that ended in an error or a
-//! timeout may take effect once, at any time after its start, or never. No checker knows the faults or any figure that
-//! a node reports, so nothing excuses an anomaly.
+//! timeout may take effect once, at any time after its start, or never. No checker knows the faults, and a node's report
+//! of a loss can only add an anomaly. So nothing excuses one.
 
 mod cache;
 mod counter;
@@ -10,6 +10,7 @@ mod elements;
 mod lock;
 mod queue;
 mod register;
+mod reports;
 #[cfg(test)]
 mod testing;
 
@@ -42,6 +43,8 @@ pub enum Anomaly {
     Unavailable,
     /// In an upgrade, a node left the log, rebuilt its datastore, or used a version that a member may not read.
     Interrupted,
+    /// `admin check` reports a loss although no write is missing, or none although one is.
+    Misreported,
 }
 
 /// One or more anomalies of one kind, with a description for the person who looks for the cause.
@@ -136,6 +139,7 @@ pub fn check(history: &History) -> Report {
         let of_key = check_key(history, key, operations).into_iter();
         findings.extend(of_key.map(|finding| Finding { text: format!("{key}: {}", finding.text), ..finding }));
     }
+    findings.extend(reports::check(history, &findings));
     let writes = || history.operations.iter().filter(|operation| operation.action != Action::Read);
     Report {
         acknowledged_writes: writes().filter(|write| write.is_acknowledged()).count(),
@@ -193,7 +197,7 @@ fn check_key(history: &History, key: &str, operations: Vec<&Operation>) -> Vec<F
 /// Reports the events that are anomalies, and workloads whose histories would pass only because they are empty.
 fn availability(history: &History) -> Vec<Finding> {
     let events = history.events.iter().filter_map(|(_, event)| match event {
-        Event::Step(_) => None,
+        Event::Step(_) | Event::Checked { .. } => None,
         Event::Crashed(text) => Some(Finding::one(Anomaly::Crashed, text.clone())),
         Event::Unavailable(text) => Some(Finding::one(Anomaly::Unavailable, text.clone())),
         Event::Stray(text) => Some(Finding::one(Anomaly::Stray, text.clone())),
