@@ -119,7 +119,7 @@ use faults::Fault::{
 };
 use features::{Feature, Features};
 use known::{KNOWN, Known};
-use schedule::{FIRST_WITH_CHANGES, Focus, WIDE, WITH_DATABASES, WITH_MEMCACHED};
+use schedule::{FIRST_WITH_CHANGES, Focus, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED};
 use verdict::{Counts, Kind, Verdict};
 
 /// A rule with a part of the message that its absence must cause, the faults that show it soonest, and the seed at
@@ -192,6 +192,9 @@ struct Args {
     /// Play the seeds that have only fixed keys, and in which one host at a time loses state
     #[arg(long)]
     narrow: bool,
+    /// Play the seeds whose faults have their own generator, and so stay the same when the log sends other messages
+    #[arg(long)]
+    stable_faults: bool,
     /// Give each seed exactly these features
     #[arg(long, value_delimiter = ',', num_args = 0..)]
     features: Option<Vec<Feature>>,
@@ -297,6 +300,7 @@ impl Args {
             (self.databases, WITH_DATABASES),
             (is_wide && !self.memcached, WIDE),
             (self.memcached, WITH_MEMCACHED),
+            (self.stable_faults, STABLE_FAULTS),
         ];
         // `--from` also takes the whole number that a failure has printed.
         let first = bits.into_iter().filter(|(is_set, _)| *is_set).fold(self.from, |seed, (_, bit)| seed | bit);

@@ -24,6 +24,9 @@ pub const FIRST_WITH_CHANGES: u64 = 1 << 32;
 pub const WITH_DATABASES: u64 = 1 << 40;
 pub const WIDE: u64 = 1 << 41;
 pub const WITH_MEMCACHED: u64 = 1 << 42;
+/// In seeds with this bit the faults have their own generator, so a change in the number of messages leaves them the same.
+/// The other seeds draw faults and delays from one generator.
+pub const STABLE_FAULTS: u64 = 1 << 43;
 
 const SHAPES: &[&[usize]] = &[&[3], &[3], &[3], &[5], &[2], &[3, 1], &[2, 2], &[3, 3], &[1, 1, 1]];
 /// After the faults all replicas must be ready within this time, and after the last write equal within that one.
@@ -90,6 +93,8 @@ pub struct Run {
     aims_at_calls: bool,
     /// For the choices that only wide seeds make. Narrow seeds depend on each number that they draw from the world.
     random: fastrand::Rng,
+    /// The generator of `STABLE_FAULTS`.
+    fault_random: Option<fastrand::Rng>,
 }
 
 /// The end of a seed before its final checks.
@@ -135,7 +140,7 @@ pub fn play(seed: u64, focus: Focus<'_>) -> Verdict {
     };
     let racks = SHAPES[random.usize(..SHAPES.len())];
     let mut kinds: Vec<Fault> = (0..random.usize(2..7)).map(|_| FAULTS[random.usize(..FAULTS.len())]).collect();
-    let has_changes = seed & !(WITH_DATABASES | WIDE | WITH_MEMCACHED) >= FIRST_WITH_CHANGES;
+    let has_changes = seed & !(WITH_DATABASES | WIDE | WITH_MEMCACHED | STABLE_FAULTS) >= FIRST_WITH_CHANGES;
     if has_changes {
         kinds.extend((0..random.usize(2..8)).map(|_| CHANGES[random.usize(..CHANGES.len())]));
     }
@@ -157,6 +162,7 @@ pub fn play(seed: u64, focus: Focus<'_>) -> Verdict {
         injected: Vec::new(),
         evicting_rack: None,
         aims_at_calls: is_cache && seed % 4 < 2,
+        fault_random: (seed & STABLE_FAULTS != 0).then(|| wide_random.fork()),
         random: wide_random,
         features,
         world,
@@ -199,7 +205,17 @@ impl Run {
         }
     }
 
+    /// Call this before the choices of the schedule that follow a run of the world. With `STABLE_FAULTS` they then do not depend
+    /// on how many numbers the delays have drawn.
+    fn reseed(&mut self) {
+        if let Some(faults) = &mut self.fault_random {
+            self.world.random = faults.fork();
+            self.random = faults.fork();
+        }
+    }
+
     fn play(&mut self, kinds: &[Fault]) -> Result<(), Abort> {
+        self.reseed();
         for _ in 0..self.world.random.usize(1..4) {
             self.play_episode(kinds)?;
         }
@@ -277,6 +293,7 @@ impl Run {
 
     fn play_episode(&mut self, kinds: &[Fault]) -> Result<(), Abort> {
         let (settled, members) = (self.begin_episode()?, self.world.members());
+        self.reseed();
         let mut lossy = vec![members[self.world.random.usize(..members.len())]];
         if self.features.has(Feature::SeveralLosses) {
             lossy.extend((0..self.random.usize(1..4)).map(|_| members[self.random.usize(..members.len())]));
@@ -289,6 +306,7 @@ impl Run {
         let pause = [40, 300, 1800][self.world.random.usize(..3)];
         let pause = if self.features.has(Feature::Overflow) { 1800 } else { pause };
         for _ in 0..self.world.random.usize(2..10) {
+            self.reseed();
             let world = &mut self.world;
             let (fault, at) = (kinds[world.random.usize(..kinds.len())], world.random.usize(..world.nodes.len()));
             let members = world.members();
@@ -297,7 +315,9 @@ impl Run {
             if self.aims_at_calls && self.random.u8(..3) > 0 {
                 self.await_call(at)?;
             }
+            self.reseed();
             self.inject(fault, at, settled);
+            self.reseed();
             let time = self.world.random.u64(1..pause);
             self.run(time)?;
         }
@@ -379,6 +399,7 @@ impl Run {
     fn break_minority(&mut self) -> Result<(), Abort> {
         let settled = self.begin_episode()?;
         self.run_until(RECOVERY, |run| !run.timeline.is_any_rebuilding())?;
+        self.reseed();
         let (mut members, leader) = (self.world.members(), self.world.leader().filter(|_| self.random.bool()));
         self.random.shuffle(&mut members);
         members.sort_by_key(|at| Some(*at) != leader);
