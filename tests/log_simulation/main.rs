@@ -111,6 +111,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use clap::Parser;
+use dynomite_log::coverage::COVERAGE;
 use dynomite_log::rules::{Rule, WITHOUT};
 
 use faults::Fault::{
@@ -204,6 +205,9 @@ struct Args {
     /// Print the findings that are known faults, too
     #[arg(long)]
     show_known: bool,
+    /// Print the rare branches that each seed reaches
+    #[arg(long)]
+    show_branches: bool,
     /// Play only the examples of the known faults
     #[arg(long)]
     known: bool,
@@ -226,6 +230,7 @@ struct Args {
 
 fn play(seed: u64, focus: Focus<'_>, without: Option<Rule>) -> Verdict {
     WITHOUT.set(without);
+    COVERAGE.take();
     std::panic::catch_unwind(|| schedule::play(seed, focus)).unwrap_or_else(|_| Verdict::of_panic())
 }
 
@@ -314,6 +319,9 @@ fn play_seeds(args: &Args) -> (u64, u64) {
     let totals = Mutex::new((Counts::default(), vec![0_u64; KNOWN.len()]));
     let passes = |seed| {
         let verdict = play(seed, focus, None);
+        if args.show_branches {
+            println!("seed {seed} reaches {:?}", COVERAGE.take().branches);
+        }
         let (counts, known) = &mut *totals.lock().expect("no holder panics");
         counts.add(&verdict.counts);
         KNOWN.iter().zip(known).for_each(|(row, seeds)| *seeds += u64::from(verdict.shows(row)));
@@ -391,23 +399,6 @@ mod tests {
             rest = &rest[len..];
         }
         assert_eq!(again, include_bytes!("../fuzz/seeds/log/messages-5"));
-    }
-
-    /// An image that made no command, a gap behind a replica that was ready, a void write without another copy, the
-    /// goodbye of a killed leader's successor, a follower's commit that its full disk has not taken, and a blocking command on a
-    /// dead link beside which a relay works. Then a deadline that ends with the last element at only one replica, a repeated
-    /// write whose void attempt stays, a goodbye that overtakes an answer, and a silent source beside one that has got the key.
-    #[test]
-    fn the_seeds_of_rare_schedules_pass() {
-        for seed in [3957, 4683, 4615, 700_744, 2546, 8418, 885, 4929, 8609, 9044] {
-            assert_eq!(super::run(seed, &[], None), Ok(()), "seed {seed}");
-        }
-    }
-
-    /// Only one of two new owners has heard the previous owner of its rack, because the other one's has lost its disk.
-    #[test]
-    fn new_owners_elect_no_leader_without_a_holder_that_one_of_them_knows() {
-        assert_eq!(super::run(super::FIRST_WITH_CHANGES + 5_200_078, &[], None), Ok(()));
     }
 
     #[test]

@@ -1,15 +1,131 @@
-//! Seeds that have found a fault whose timing no short script produces.
+//! Races that seeds have found. Each case asserts that it reaches its branch, because a change of the timing can make it miss that.
+//! Then `--show-branches` finds another seed.
 
-use crate::schedule::WIDE;
+use dynomite_log::coverage::{Branch, COVERAGE};
+use dynomite_tests::resp::words;
+
+use crate::faults::Fault::{self, DatastoreEmptied, DiskFull, Isolate, Kill, LostConnection, Start, Stop};
+use crate::histories::{QUORUM, cluster, values};
+use crate::schedule::{FIRST_WITH_CHANGES, STABLE_FAULTS, WIDE};
+use crate::shards::{ask, keys, replies};
+use crate::world::World;
+
+const STABLE: u64 = WIDE | STABLE_FAULTS;
+
+const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
+    (WIDE + 1, &[], &[Branch::GapWhileWhole]),
+    (WIDE + 6830, &[], &[Branch::EqualDirtyValue, Branch::ReplyBeforeGoodbye]),
+    (WIDE + 9021, &[], &[Branch::UpdateAheadOfDeadline]),
+    (WIDE + 9917, &[], &[Branch::ExtensionAfterReply]),
+    (3957, &[], &[Branch::BatchWithoutCommand]),
+    (885, &[], &[Branch::InheritedDeadline]),
+    (FIRST_WITH_CHANGES + 5_200_078, &[], &[Branch::UnknownHolder]),
+    (STABLE + 1, &[Kill, Stop, Start, Start, Isolate, LostConnection], &[Branch::SilentSource]),
+    (STABLE + 7, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
+];
+
+#[track_caller]
+fn assert_reached(branches: &[Branch]) {
+    let reached = COVERAGE.take().branches;
+    assert!(branches.iter().all(|branch| reached.contains(branch)), "the case reaches {reached:?}, not {branches:?}");
+}
 
 #[test]
 fn seeds_with_rare_races_pass() {
-    for (seed, race) in [
-        (5878, "the source of a rebuild is flushed between two steps of its scan"),
-        (6830, "a rebuild that keeps unlogged writes meets a key that its source lacks, too"),
-        (9021, "an update precedes a deadline that is earlier than the update's stamp"),
-        (9917, "a replica has answered that it lacks a key, and extends that key afterwards"),
-    ] {
-        assert_eq!(crate::run(WIDE | seed, &[], None), Ok(()), "{race}");
+    for (seed, faults, branches) in SEEDS {
+        assert_eq!(crate::run(*seed, faults, None), Ok(()), "seed {seed}");
+        assert_reached(branches);
     }
+}
+
+#[test]
+fn a_source_that_is_flushed_during_its_scan_hides_no_key() {
+    for flushed in [0, 1] {
+        let mut world = cluster(&[3], false);
+        let pairs: String = (0..200).map(|key| format!(" k{key} 1")).collect();
+        assert_eq!(ask(&mut world, 0, 0, &format!("MSET{pairs}")), "+OK\r\n");
+        world.run(5000);
+        world.empty_datastore(2);
+        world.run(70);
+        world.flush_datastore(flushed, Some(0));
+        assert_eq!(keys(&mut world).len(), 200);
+    }
+    assert_reached(&[Branch::ScanAfterFlush]);
+}
+
+/// Returns two racks with a counter at 1 and a quorum client at each node, the leader, and the follower.
+fn counting_pair() -> (World, usize, usize) {
+    let mut world = cluster(&[2], false);
+    let leader = world.leader().unwrap();
+    for at in [0, 1] {
+        assert_eq!(ask(&mut world, at, at, &format!("{QUORUM};SET n 1")), "+OK\r\n+OK\r\n");
+    }
+    // The logs drop these writes, so no replay can restore the counter.
+    world.run(5000);
+    (world, leader, 1 - leader)
+}
+
+#[test]
+fn a_void_write_without_another_copy_is_not_repeated() {
+    let (mut world, leader, follower) = counting_pair();
+    world.send(leader, leader, &words("INCR n"));
+    while !world.nodes[leader].to_datastore.iter().any(|batch| batch.windows(4).any(|word| word == b"INCR")) {
+        assert!(world.now < 15_000);
+        world.step();
+    }
+    world.nodes[leader].datastore_paused_until = world.now + 50;
+    world.kill(follower, true);
+    world.lose_files(follower, false);
+    world.empty_datastore(follower);
+    world.run(40);
+    // The datastore executes the batch, and the node never reads the reply.
+    world.nodes[leader].paused_until = world.now + 50;
+    world.run(40);
+    world.disconnect(leader);
+    world.start(follower);
+    assert_eq!(keys(&mut world), ["n"]);
+    assert_eq!(values(&mut world, "n"), ["2", "2"]);
+    assert_reached(&[Branch::VoidWithoutCopy, Branch::VoidKept]);
+}
+
+#[test]
+fn the_goodbye_of_a_successor_repeats_no_call_of_a_killed_leader() {
+    let (mut world, leader, follower) = counting_pair();
+    world.cuts.insert((leader, follower));
+    world.send(follower, follower, &words("INCR n"));
+    world.run(50);
+    world.kill(leader, true);
+    // Without datastores there is no next leader, whose log would show the fate of the call.
+    for at in [leader, follower] {
+        world.nodes[at].is_datastore_up = false;
+        world.disconnect(at);
+    }
+    world.nodes[follower].links.remove(&leader);
+    world.cuts.clear();
+    world.start(leader);
+    world.run(300);
+    world.nodes[leader].is_stopping = true;
+    world.run(2500);
+    for at in [leader, follower] {
+        world.nodes[at].is_datastore_up = true;
+        world.start(at);
+    }
+    assert_eq!(keys(&mut world), ["n"]);
+    assert_eq!(values(&mut world, "n"), ["2", "2"]);
+    assert_reached(&[Branch::GoodbyeOfSuccessor]);
+}
+
+#[test]
+fn a_blocking_command_outlasts_the_loss_of_its_link_beside_a_relay() {
+    let mut world = cluster(&[3], false);
+    world.nodes[2].is_datastore_up = false;
+    world.disconnect(2);
+    assert_eq!(ask(&mut world, 2, 2, "BLPOP q 0"), "");
+    world.cuts.extend([(0, 2), (2, 0)]);
+    world.run(3000);
+    world.cuts.clear();
+    assert_eq!(ask(&mut world, 1, 1, "RPUSH q a"), ":1\r\n");
+    world.run(1000);
+    assert_eq!(replies(&mut world, 2), "*2\r\n$1\r\nq\r\n$1\r\na\r\n");
+    assert_reached(&[Branch::WaitBesideRelay]);
 }

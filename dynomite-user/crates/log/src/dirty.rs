@@ -12,6 +12,7 @@ use dynomite_base::Moment;
 use dynomite_protocol::Database;
 use smallvec::SmallVec;
 
+use crate::coverage::Branch;
 use crate::effect::elements::Element;
 use crate::effect::{Effect, Kind};
 use crate::message::{Content, Trouble};
@@ -352,6 +353,7 @@ impl DirtyKeys {
     pub fn on_extension(&mut self, key: &[u8], deadline: u64, is_late: bool, records: &mut Frame) {
         let Some(dirty) = self.keys.get_mut(key).filter(|dirty| is_late || dirty.extended_to != 0) else { return };
         if std::mem::replace(&mut dirty.extended_to, deadline) != deadline {
+            Branch::ExtensionAfterReply.record_if(|| is_late && !dirty.lacking.is_empty());
             // The origin of the extension had the key, whatever it has answered before.
             dirty.lacking.retain(|_| !is_late);
             self.record(key, records);

@@ -41,6 +41,7 @@ pub mod call;
 mod census;
 mod clocks;
 mod context;
+pub mod coverage;
 mod dirty;
 mod effect;
 mod election;

@@ -10,6 +10,7 @@ use std::collections::{HashMap, HashSet};
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use crate::coverage::Branch;
 use crate::effect::elements::{Collection, Element};
 use crate::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED};
 use crate::entry::Entry;
@@ -268,6 +269,7 @@ impl History {
         let is_unordered = class != Class::Deadline && (1..CLASSES).any(|other| conflicts(other) && is_later(other));
         // A key loses its deadline with its last element, unless a concurrent effect has added another one before.
         let may_inherit_deadline = effect.head.probe == ABSENT && self.deadline.is_some();
+        Branch::InheritedDeadline.record_if(|| may_inherit_deadline && !is_unordered && !has_expired);
         merged.differs = is_unordered && Rule::Doubt.holds() || has_expired || may_inherit_deadline;
         let effect = match self.changes.as_ref().filter(|_| is_later(Class::Stream as usize)) {
             Some(changes) => changes.trims.spare_later(stamp, effect),

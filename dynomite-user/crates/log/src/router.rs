@@ -25,6 +25,7 @@ use dynomite_protocol::resp::repair::Sha;
 use crate::batch::each_request;
 use crate::call::{Call, Caller, Failure, Outcome, Replies};
 use crate::context::Context;
+use crate::coverage::Branch;
 use crate::fault::Fault;
 use crate::message::Route;
 use crate::outbox::Load;
@@ -313,6 +314,7 @@ impl Router {
     /// The last records are lost. A commit among them has counted this replica, so the replies that are kept here are not certain.
     pub fn on_disk_failed(&mut self, cx: &mut Context) {
         (self.has_failed_disk, cx.view.fault) = (true, Some(Fault::DiskFailed));
+        Branch::RetractedReply.record_if(|| !self.applying.is_empty());
         cx.calls.retract();
         for number in std::mem::take(&mut self.applying) {
             self.finish(number, Err(Failure::Unconfirmed), Vector::default(), cx);

@@ -4,6 +4,7 @@
 //! Each datastore expires keys by itself, so a replica cannot know whether a key still exists when its batch runs. So the
 //! datastore gets the update together with its `Ending`, and a key that the update has just created ends at once.
 
+use crate::coverage::Branch;
 use crate::effect::{ABSENT, Effect, Kind, UNPROBED};
 use crate::entry::Entry;
 use crate::position::{Origin, Stamp};
@@ -159,6 +160,8 @@ impl Lives {
         let later = self.unseen(entry).filter(precedes).and_then(|last| last.deadline).filter(|_| Rule::Life.holds());
         let is_extended = |deadline: u64| self.extended_at.is_some_and(|at| at <= deadline);
         let has_ended = |deadline: u64| self.is_reborn(deadline, now);
+        Branch::UpdateAheadOfDeadline
+            .record_if(|| later.is_some_and(|deadline| deadline <= entry.millis() && has_ended(deadline)));
         // No applied effect has replaced the last deadline.
         effect.head.kind != Kind::Deadline
             && (found(effect).or_else(own).is_some_and(|deadline| has_ended(deadline) && !is_extended(deadline))

@@ -12,6 +12,7 @@ use super::{Replica, cache};
 use crate::batch::{Batch, Frames, Progress};
 use crate::call::{Failure, Replies};
 use crate::context::{Context, Event};
+use crate::coverage::Branch;
 use crate::effect::{Effects, Value};
 use crate::entry::{Decision, Entry};
 use crate::marker::Executed;
@@ -81,6 +82,7 @@ impl Replica {
             self.plan_rest(&mut flight, jobs, is_due, cx);
         }
         self.plan_listing(&mut flight, cx);
+        Branch::BatchWithoutCommand.record_if(|| flight.batch.count() == 0 && !flight.steps.is_empty());
         if flight.batch.count() == 0 && flight.steps.is_empty() {
             // These entries have nothing that the datastore lacks.
             self.applied = flight.applied.clone();

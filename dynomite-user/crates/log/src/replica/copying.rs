@@ -15,6 +15,7 @@ use super::restores::Copy;
 use super::steps::Step;
 use crate::batch::Frames;
 use crate::context::Context;
+use crate::coverage::Branch;
 use crate::dirty::{ANSWER_TIMEOUT, DirtyKey};
 use crate::effect::{Effect, Head, Kind, move_into};
 use crate::message::{Content, Image, Message, Trouble};
@@ -356,6 +357,7 @@ impl Replica {
         let may_be_lost = theirs.dump.is_some() && (theirs.deadline.is_some() || self.eviction.may_have_evicted());
         // A value that equals a dirty one is no better, and an ordinary copy passes that trouble on.
         let is_dirty = |own: &Dump<'_>| theirs.trouble.is_some() && *own == (theirs.dump.as_deref(), theirs.deadline);
+        Branch::EqualDirtyValue.record_if(|| own.as_ref().is_some_and(is_dirty));
         match own.filter(|own| (own.0.is_some() || !may_be_lost) && !is_dirty(own)) {
             Some(own) => {
                 self.dirty.clear(&theirs.key, &mut cx.out.records);
@@ -386,6 +388,7 @@ impl Replica {
             if self.dirty.stale().get(&key) > Some(Staleness::Prevails) && !has_prevailed {
                 self.losses.on_overruled(&key);
             }
+            Branch::VoidKept.record_if(|| self.dirty.trouble(&key) == Some(Trouble::Tainted));
             if self.dirty.trouble(&key) == Some(Trouble::Tainted) {
                 cx.calls.on_void_kept(cx.now);
             }
@@ -399,6 +402,7 @@ impl Replica {
     pub(super) fn forget_answers(&mut self, view: &View) {
         let expects_answer = self.copying.asked.is_some() && !self.copying.has_timed_out;
         if self.wants_keys() && self.copying.forgets_at <= view.now && !expects_answer {
+            Branch::SilentSource.record_if(|| self.copying.asked.is_some());
             self.copying.forgets_at = view.now + ANSWER_TIMEOUT;
             self.dirty.forget_answers();
         }

@@ -17,6 +17,7 @@ use super::steps::Step;
 use crate::batch::Batch;
 use crate::call::Failure;
 use crate::context::{Context, Event};
+use crate::coverage::Branch;
 use crate::effect::elements::Element;
 use crate::entry::Term;
 use crate::marker::Marker;
@@ -91,6 +92,7 @@ impl Flight {
     pub fn abandon_jobs(&self, failure: Failure, cx: &mut Context) {
         let is_void = self.decides() && cx.has_other_copy();
         for job in self.jobs.iter().filter(|job| job.is_awaited) {
+            Branch::VoidWithoutCopy.record_if(|| self.decides() && !is_void && job.has_writes());
             // A call that crashes one datastore would crash each one at which it is repeated.
             let is_suspect =
                 failure == Failure::DatastoreLost && (job.job.call.has_scripts || job.job.call.is_repeated);

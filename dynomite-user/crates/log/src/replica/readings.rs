@@ -11,6 +11,7 @@ use super::redis::flush_rights::Attempt;
 use super::redis::observe::push_dump;
 use crate::batch::{Batch, Frames};
 use crate::context::Context;
+use crate::coverage::Branch;
 use crate::dirty::ANSWER_TIMEOUT;
 use crate::effect::{FUNCTIONS, Value, integer};
 use crate::message::{Image, Message, Trouble};
@@ -154,6 +155,7 @@ impl Replica {
                 }
             }
             Reading::Keys { to, id, scan } => {
+                Branch::ScanAfterFlush.record_if(|| self.audit.doubts_absence());
                 // A flush ends the scan early, and the asker would take the missing keys for deleted ones.
                 let Some((cursor, mut keys)) = scan.read(replies).filter(|_| !self.audit.doubts_absence()) else {
                     return;

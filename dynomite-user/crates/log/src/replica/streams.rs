@@ -9,6 +9,7 @@ use dynomite_base::Moment;
 
 use super::Replica;
 use crate::context::Context;
+use crate::coverage::Branch;
 use crate::entry::Entry;
 use crate::message::{Content, Message, ReplicaReport};
 use crate::position::{NodeId, Origin, Vector};
@@ -291,6 +292,7 @@ impl Replica {
             |floor: &Vector| cx.reachable().any(|(_, one)| self.may_bridge_to(one) && one.logged.includes(floor));
         match gap.filter(|floor| !self.is_supplied(floor, true, cx) && !is_bridged(floor)) {
             Some(floor) => {
+                Branch::GapWhileWhole.record_if(|| self.phase.is_whole());
                 if cx.now.since(*self.streams.gap_since.get_or_insert(cx.now)) >= GAP_TIMEOUT || !self.phase.is_whole()
                 {
                     // A side that has had no leader keeps all its entries, and the other one may have quorum writes.

@@ -5,6 +5,7 @@
 //! those entries can be merged with the keys of a holder. The rule needs no record, so it also holds after a loss of the log.
 
 use super::Replica;
+use crate::coverage::Branch;
 use crate::entry::Term;
 use crate::position::{GENERATION, NodeId};
 use crate::rules::Rule;
@@ -38,6 +39,7 @@ impl Replica {
     /// Its own witness may have lost the shard with its disk.
     pub(super) fn may_vote_for(&self, candidate: NodeId, position: (Term, u64), view: &View) -> bool {
         let knows_holders = || view.members.near().all(|one| one.is_owner || view.peers.lists(candidate, one.id));
+        Branch::UnknownHolder.record_if(|| self.election.voters().is_empty() && !knows_holders());
         // The positions of two logs say nothing about decisions that one of them has skipped.
         let has_dropped = view.peers.last_report(candidate).is_none_or(|one| one.logged.includes(self.store.floor()));
         !self.awaits_witnesses(view)

@@ -7,6 +7,7 @@ use dynomite_base::Stage;
 use super::{NOTHING, Router, Sender, State, Task, UNBLOCKED, digests};
 use crate::call::{Barrier, Call, Failure};
 use crate::context::Context;
+use crate::coverage::Branch;
 use crate::entry::Term;
 use crate::executed::Arrival;
 use crate::message::{Message, Receipt, Route, UNANSWERED};
@@ -198,6 +199,10 @@ impl Router {
     pub fn on_link_lost(&mut self, node: NodeId, was_reachable: bool, replica: Option<&Replica>, cx: &mut Context) {
         self.scripts_sent.retain(|(to, _)| *to != node);
         for number in self.sent_to(node) {
+            Branch::WaitBesideRelay.record_if(|| {
+                cx.peers.is_reachable(node, cx.now)
+                    && self.tasks.get(&number).is_some_and(|task| task.last_sent.is_none())
+            });
             match self.tasks.get_mut(&number) {
                 Some(Task { last_sent: Some(_), .. }) if cx.peers.is_reachable(node, cx.now) => {}
                 Some(Task { last_sent: Some((_, hop, _)), unlinked_at, call, .. })
@@ -222,6 +227,7 @@ impl Router {
         let linked = cx.peers.reporting().filter(|id| cx.peers.is_linked(*id) && self.is_quiet());
         for id in linked.collect::<Vec<_>>() {
             let messages: Vec<Message> = cx.calls.answers(id).cloned().chain([Message::Goodbye]).collect();
+            Branch::ReplyBeforeGoodbye.record_if(|| messages.len() > 1 && cx.peers.next_hop(id, cx.now) != Some(id));
             messages.into_iter().for_each(|message| cx.send_through(id, id, message));
         }
     }
@@ -231,7 +237,10 @@ impl Router {
         for number in self.sent_to(node) {
             match self.tasks[&number].state {
                 State::Sent { process, .. } if process == cx.peers.process(node) => self.repeat(number, cx),
-                _ => self.on_lost(number, replica, cx),
+                _ => {
+                    Branch::GoodbyeOfSuccessor.record_if(|| true);
+                    self.on_lost(number, replica, cx);
+                }
             }
         }
     }

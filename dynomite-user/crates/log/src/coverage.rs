@@ -1,0 +1,60 @@
+//! Tells the simulation which rare branches a seed has reached. Without the feature `testing` this compiles to nothing.
+
+/// A situation in which the log once had a fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Branch {
+    /// The source of a rebuild is flushed between two steps of its scan.
+    ScanAfterFlush,
+    /// A rebuild that keeps unlogged writes meets a value that is dirty at its source, too.
+    EqualDirtyValue,
+    /// An update precedes a change to a deadline that is earlier than the update's stamp.
+    UpdateAheadOfDeadline,
+    /// A late extension arrives after a replica has replied that it lacks the key.
+    ExtensionAfterReply,
+    /// A batch makes a key dirty, and has no command.
+    BatchWithoutCommand,
+    /// A complete replica finds a gap in its log.
+    GapWhileWhole,
+    /// A decision is abandoned while no other replica has a copy of its keys.
+    VoidWithoutCopy,
+    /// A value stays that may contain a void write.
+    VoidKept,
+    /// A process says goodbye while a call to its predecessor has no reply.
+    GoodbyeOfSuccessor,
+    /// A process says goodbye while its replies may take another way than the direct link.
+    ReplyBeforeGoodbye,
+    /// The disk fails while a reply waits for the datastore.
+    RetractedReply,
+    /// A blocking command loses its link while a relay works.
+    WaitBesideRelay,
+    /// Only a deadline that may have ended with the last element makes a key differ.
+    InheritedDeadline,
+    /// A replica asks the others again while one source is silent.
+    SilentSource,
+    /// A candidate in a unanimous election does not know every holder.
+    UnknownHolder,
+}
+
+/// What the writers of one thread have done.
+#[cfg(feature = "testing")]
+#[derive(Default)]
+pub struct Coverage {
+    pub branches: std::collections::BTreeSet<Branch>,
+}
+
+#[cfg(feature = "testing")]
+thread_local! {
+    pub static COVERAGE: std::cell::RefCell<Coverage> = std::cell::RefCell::default();
+}
+
+impl Branch {
+    #[inline]
+    pub(crate) fn record_if(self, is_reached: impl FnOnce() -> bool) {
+        #[cfg(feature = "testing")]
+        if is_reached() {
+            COVERAGE.with_borrow_mut(|coverage| coverage.branches.insert(self));
+        }
+        #[cfg(not(feature = "testing"))]
+        let _ = (self, is_reached);
+    }
+}
