@@ -5,9 +5,12 @@
 
 use crate::faults::Fault;
 use crate::features::Feature;
-use crate::model::Request;
+use crate::model::{Level, Request, is_read, is_simple};
 use crate::schedule::Run;
 use crate::verdict::{KeyCase, Kind};
+
+/// A node looks for a flush once a second, at the time of its next report.
+const FLUSH_NOTICED_MILLIS: u64 = 1100;
 
 pub struct Known {
     pub name: &'static str,
@@ -28,7 +31,7 @@ pub const KNOWN: &[Known] = &[Known {
     name: "flushed datastore serves until it is noticed",
     description: "A flush is noticed after a second at `dc_one`, and at every level only once the log has version 8.",
     kinds: &[Kind::Value, Kind::Differing],
-    applies: |evidence| evidence.key_precedes(Fault::FlushKeys) && !evidence.is_at_rest_in_noticed_flushes(),
+    applies: |evidence| evidence.meets_unnoticed_flush(),
     example: (&[Feature::Flushes], &[Fault::FlushKeys], 0),
 }];
 
@@ -37,21 +40,21 @@ pub fn find(kind: Kind, evidence: &Evidence<'_>) -> Option<&'static Known> {
 }
 
 impl Evidence<'_> {
-    /// Returns true if the key was in use before a fault of this kind.
-    fn key_precedes(&self, fault: Fault) -> bool {
-        let first = self.key.map_or(u64::MAX, |case| case.key.history[0].began);
-        self.run.injected.iter().any(|one| one.fault == fault && one.at >= first)
-    }
-
-    /// Returns true if each shard has noticed each flush of its datastore, and no request has met the key since the first one.
-    /// A further shortfall is that of a replica which was rebuilt from a flushed one.
-    fn is_at_rest_in_noticed_flushes(&self) -> bool {
-        let flushes = || self.run.injected.iter().filter(|one| one.fault == Fault::FlushKeys).map(|one| one.at);
-        let all = || self.run.world.nodes.iter().filter_map(|node| Some(node.writer.as_ref()?.status()));
-        let shards = all().map(|status| status.shards).max().unwrap_or(1);
-        let last = self.key.and_then(|case| case.key.history.iter().map(Request::ended).max()).unwrap_or(u64::MAX);
-        all().map(|status| status.counts.shortfalls).sum::<u64>() == (flushes().count() * shards) as u64
-            && self.run.injected.iter().all(|one| one.is_newest)
-            && flushes().all(|at| last.saturating_add(1000) < at)
+    /// Returns true if a request without a leader may have met the key in a flushed datastore, or the log had no detection yet.
+    fn meets_unnoticed_flush(&self) -> bool {
+        let Some(case) = self.key else { return false };
+        let history = &case.key.history;
+        let mut flushes = self.run.injected.iter().filter(|one| one.fault == Fault::FlushKeys);
+        flushes.any(|flush| {
+            let datacenter = self.run.world.nodes[flush.node].place.datacenter;
+            let meets = |request: &Request| {
+                request.level == Level::One
+                    && request.datacenter == datacenter
+                    && request.commands.iter().all(|words| is_read(words) || is_simple(words))
+                    && request.began <= flush.at + FLUSH_NOTICED_MILLIS
+                    && request.ended() >= flush.at
+            };
+            history[0].began <= flush.at && (!flush.is_newest || history.iter().any(meets))
+        })
     }
 }
