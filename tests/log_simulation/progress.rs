@@ -1,7 +1,8 @@
 //! Progress: every error reply, and every slow reply, needs a cause in the schedule of faults.
 //!
 //! The causes follow from guarantee 4 of `docs/consistency.md` and from "Failures" in `docs/log.md`. They are read from the hosts and
-//! the network, never from a writer. The *scope* of a request is its datacenter, or all of them at `dc_each_safe_quorum`. A read or
+//! the network, and a writer only says whether it leads.
+//! The *scope* of a request is its datacenter, or all of them at `dc_each_safe_quorum`. A read or
 //! a simple write at `dc_one` has only its own rack as the scope while that rack has no fault.
 //!
 //! | cause | explains the requests that are in progress |
@@ -10,7 +11,7 @@
 //! | a node of the scope stops, is paused, or loses a link, its datastore, its disk or its state | then, or in the next 2 s |
 //! | a link of the scope is dead, and a fault elsewhere may take away its relay | the same |
 //! | the client's node stops or is paused | meanwhile, or in the next second |
-//! | a datastore of the scope lags | the same |
+//! | a datastore of the scope lags; at a quorum level only that of a leader, or of the client's rack | the same |
 //! | a datastore of the scope hangs with a client's script, whose time limit may not be over | the same |
 //! | the client's node reaches no sound replica, or at a quorum level no sound majority | the same |
 //! | more than one link of the scope is dead, or one while a node is broken | the same |
@@ -66,6 +67,8 @@ struct Health {
     sick: u64,
     /// The datastore takes long enough to fail a request, but it may answer often enough to keep its role.
     slow: u64,
+    /// The slow nodes that lead a shard.
+    slow_leaders: u64,
     rebuilding: u64,
     /// The number of changes of the ring that may be in progress.
     changes: usize,
@@ -233,6 +236,11 @@ impl Timeline {
             self.scripts_since.extend(has_script.then_some((at, script_since)));
             health.slow |= u64::from(lags(node, world.now) || has_script && world.now - script_since < SCRIPT) << at;
         }
+        if health.slow != 0 {
+            let leads =
+                |at: &usize| world.nodes[*at].writer.as_ref().is_some_and(|writer| writer.status().shards_led > 0);
+            health.slow_leaders = nodes_of(health.slow).filter(leads).map(|at| 1 << at).sum();
+        }
         health.silent &= !health.down;
         if health.down | health.silent | health.sick | health.slow | self.struck != 0 || !world.cuts.is_empty() {
             self.faulty_at = world.now;
@@ -331,7 +339,10 @@ impl Timeline {
 
     /// Returns true if a request cannot count on being served during this period.
     fn prevents(&self, period: &Period, attempt: &Attempt, scope: u64) -> bool {
-        let Health { members, down, silent, slow, changes, hides_move, .. } = period.health;
+        let Health { members, down, silent, mut slow, slow_leaders, changes, hides_move, .. } = period.health;
+        if attempt.level != Level::One {
+            slow &= slow_leaders | group_of(&self.racks, attempt.node);
+        }
         let (own, running) = (1 << attempt.node, members & scope & !down & !silent);
         let is_isolated = |node: &usize| {
             let others = running & group_of(&self.datacenters, *node) & !(1 << node);
@@ -387,6 +398,18 @@ mod tests {
         assert_eq!(explained(|world| world.nodes[1].paused_until = u64::MAX, Level::Quorum, true), [true, true, false]);
         assert_eq!(explained(|world| world.nodes[0].is_disk_full = true, Level::Quorum, true), [true, true, false]);
         assert_eq!(explained(|world| world.cuts.extend([(0, 1)]), Level::Quorum, true), [true, true, false]);
+    }
+
+    #[test]
+    fn a_slow_follower_explains_no_quorum_error_in_another_rack() {
+        assert_eq!(
+            explained(|world| world.nodes[1].slowness.micros_per_command = 5000, Level::Quorum, true),
+            [false; 3]
+        );
+        assert_eq!(
+            explained(|world| world.nodes[0].slowness.micros_per_command = 5000, Level::Quorum, true),
+            [true; 3]
+        );
     }
 
     #[test]
