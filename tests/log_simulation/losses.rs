@@ -111,6 +111,20 @@ impl Losses {
         self.episodes.iter().filter(is_later).any(|episode| self.is_lost_in(episode, request))
     }
 
+    pub fn has_struck_all_racks(&self) -> bool {
+        self.episodes.iter().any(|episode| episode.racks() == self.racks.len())
+    }
+
+    /// Returns true if every log that knew of the request may be lost, so that no node can report its loss.
+    pub fn may_be_forgotten(&self, request: &Request) -> bool {
+        self.episodes.iter().any(|episode| {
+            let logs = || episode.losses.iter().filter(|loss| loss.lost.log);
+            let racks = logs().map(|loss| loss.rack).collect::<BTreeSet<_>>().len();
+            logs().any(|loss| loss.at >= request.began)
+                && (request.ended() >= episode.settled || racks == self.racks.len())
+        })
+    }
+
     /// Returns true if a majority of the request's datacenter has lost its logs before all replicas had the request.
     pub fn includes_logs_of(&self, request: &Request) -> bool {
         let racks = self.racks_of(request.datacenter);

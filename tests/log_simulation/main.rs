@@ -5,7 +5,7 @@
 //! | `world`, `network`, `ring`, `worker`, `datastore` | the nodes, their links and their tokens |
 //! | `features`, `schedule`, `faults` | what a seed plays |
 //! | `workload`, `clients` | the requests |
-//! | `model`, `losses`, `progress`, `verdict` | the right values, and the errors that have a cause |
+//! | `model`, `losses`, `reports`, `progress`, `verdict` | the right values, and the errors that have a cause |
 //! | `memcached`, `cache` | the datastore, the clients and the checks of `--memcached` |
 //! | `known` | the faults of the log that seeds are known to show |
 //!
@@ -68,6 +68,7 @@ mod reads;
 mod reduced_lives;
 #[cfg(test)]
 mod regressions;
+mod reports;
 #[cfg(test)]
 mod restarts;
 mod ring;

@@ -13,6 +13,7 @@ use crate::features::{Feature, Features};
 use crate::host::Restored;
 use crate::losses::{Losses, Lost};
 use crate::progress::{Attempt, Timeline};
+use crate::reports::Reports;
 use crate::ring::{Place, random_tokens};
 use crate::verdict::{self, Kind, Verdict};
 use crate::workload::{FIRST_CLIENT, Workload};
@@ -87,6 +88,7 @@ pub struct Run {
     pub cache: Option<cache::Clients>,
     pub timeline: Timeline,
     pub losses: Losses,
+    pub reports: Reports,
     pub injected: Vec<Injected>,
     evicting_rack: Option<usize>,
     /// Most faults wait for a write in progress.
@@ -159,6 +161,7 @@ pub fn play(seed: u64, focus: Focus<'_>) -> Verdict {
         cache: is_cache.then(|| cache::equip(&mut world, wide_random.fork(), features)),
         timeline: Timeline::new(&world),
         losses: Losses::new(racks),
+        reports: Reports::default(),
         injected: Vec::new(),
         evicting_rack: None,
         aims_at_calls: is_cache && seed % 4 < 2,
@@ -244,6 +247,7 @@ impl Run {
         self.timeline.on_settled();
         self.run(600)?;
         let settled = self.world.now.saturating_sub(if self.features.has_delays() { 3000 } else { 300 });
+        self.reports.collect(&self.world);
         self.losses.begin_episode(settled);
         Ok(settled)
     }
@@ -430,12 +434,6 @@ impl Run {
             (node.paused_until, node.datastore_paused_until) = (0, 0);
         }
         self.recover(settled)
-    }
-
-    /// Returns true if the logs are small, and `admin check` would report lost writes.
-    pub fn has_reported_overflow(&self) -> bool {
-        let mut writers = self.world.nodes.iter().filter_map(|node| node.writer.as_ref());
-        self.features.has(Feature::Overflow) && writers.any(|writer| writer.status().loss.entries > 0)
     }
 
     /// Returns true if a reply has succeeded in time, or the schedule explains why it has not.

@@ -10,6 +10,7 @@ use crate::host::Restored;
 use crate::known::{self, Evidence, KNOWN, Known};
 use crate::model::{self, Level, Outcome, Request, Rules, Type, has_short_deadline};
 use crate::progress::{Attempt, Timeline};
+use crate::reports;
 use crate::schedule::{Injected, Run};
 use crate::workload::{Key, Workload, wire};
 
@@ -25,6 +26,7 @@ pub enum Kind {
     Value,
     Differing,
     Progress,
+    FalseReport,
     /// The cluster has not recovered, so the seed has no final values.
     Stuck,
     Cost,
@@ -79,6 +81,7 @@ impl Kind {
             Kind::Value => "the model rejects",
             Kind::Differing => "the racks differ in",
             Kind::Progress => "no fault explains",
+            Kind::FalseReport => "the cluster reports",
             Kind::Stuck | Kind::Cost | Kind::Other => "",
         }
     }
@@ -149,6 +152,8 @@ impl Verdict {
 pub fn judge(run: &mut Run) -> Verdict {
     let (mut verdict, millis) = (Verdict::default(), run.world.clocks().max().unwrap_or(0));
     let (replicas, mut judged) = (read_replicas(run, millis), Vec::new());
+    run.reports.collect(&run.world);
+    let mut lacks_writes = false;
     if let Some(workload) = &run.workload {
         for (key, replicas) in workload.keys.iter().zip(replicas).skip(1).filter(|(key, _)| !key.history.is_empty()) {
             let mut case = KeyCase { key, workload, run, replicas, may_differ: false };
@@ -156,7 +161,11 @@ pub fn judge(run: &mut Run) -> Verdict {
             judged.extend((is_stream || !case.is_equal()).then(|| key.full_name()));
             case.leave_out_evicted();
             case.judge(&mut verdict);
+            lacks_writes = lacks_writes || run.reports.has_lost_entries && case.lacks_writes();
         }
+    }
+    if let Some(text) = reports::find_false(run, lacks_writes) {
+        verdict.add_unknown(Kind::FalseReport, text);
     }
     if let Err(violation) = cost::check(&run.world) {
         verdict.add(Kind::Cost, violation.to_string(), &Evidence { run, key: None });
@@ -250,18 +259,21 @@ impl KeyCase<'_> {
 
     /// Returns the key's requests with what the schedule says about each, and the rules that still hold for them.
     fn history(&self) -> (Vec<Request>, Rules) {
-        let Run { timeline, losses, features, .. } = self.run;
+        let Run { timeline, losses, features, reports, injected, .. } = self.run;
         let flushes = self.workload.keys.first().filter(|flushes| flushes.database == self.key.database);
         let all = self.key.history.iter().chain(flushes.into_iter().flat_map(|flushes| &flushes.history));
         let mut history: Vec<Request> = all.filter(|one| one.reply.is_some() || !one.is_read()).cloned().collect();
         for request in &mut history {
             let ended = request.reply.as_ref().map(|reply| reply.at);
-            request.is_excused = losses.excuses(request);
+            // A flush of the last datastores that have a write counts as intended.
+            let is_flushed = injected.iter().any(|one| one.fault == Fault::FlushKeys && one.at >= request.began);
+            request.is_excused =
+                losses.excuses(request) && (reports.has_lost_entries || is_flushed || losses.may_be_forgotten(request));
             request.may_lose_stamp = losses.includes_logs_of(request);
             request.calm_since = ended.and_then(|at| timeline.calm_since(at)).filter(|_| !features.has_delays());
             request.may_fail_over = timeline.may_fail_over(request.node, request.began, request.ended());
         }
-        if self.run.has_reported_overflow() {
+        if reports.names(self.key) {
             excuse_overruled(&mut history, timeline);
         }
         // A key that has expired before its extension has arrived may have had only one copy left.
@@ -306,6 +318,16 @@ impl KeyCase<'_> {
             let is_new = self.replicas[..at].iter().all(|one| one.outcome != *outcome);
             (!is_new || model::allows(&history, rules, outcome)) && has_its_ids(stream, &history)
         })
+    }
+
+    /// Returns true if only the loss of an acknowledged write explains what a rack has.
+    fn lacks_writes(&self) -> bool {
+        let (mut history, _) = self.history();
+        history.retain(|request| request.connection != Request::possible_deletion(0).connection);
+        for request in &mut history {
+            request.is_excused = false;
+        }
+        self.replicas.iter().any(|replica| !model::allows(&history, Rules::Conflicts, &replica.outcome))
     }
 
     fn judge(&self, verdict: &mut Verdict) {

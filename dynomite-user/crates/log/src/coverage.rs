@@ -40,6 +40,8 @@ pub enum Branch {
 #[derive(Default)]
 pub struct Coverage {
     pub branches: std::collections::BTreeSet<Branch>,
+    /// The keys that are reported as lost in a conflict. A log line names only the first ones.
+    pub overruled: std::collections::BTreeSet<Vec<u8>>,
 }
 
 #[cfg(feature = "testing")]

@@ -42,6 +42,8 @@ impl Found {
 
     pub fn on_overruled(&mut self, key: &[u8]) {
         const NAMED_MAX: usize = 10;
+        #[cfg(feature = "testing")]
+        crate::coverage::COVERAGE.with_borrow_mut(|coverage| coverage.overruled.insert(key.to_vec()));
         self.keys_overruled += 1;
         if self.named.len() < NAMED_MAX {
             let bare = Database::of_name(key).1;
