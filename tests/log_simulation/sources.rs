@@ -125,3 +125,15 @@ fn a_rebuild_after_the_change_to_the_log_keeps_a_key_that_no_other_replica_has()
     assert_eq!(keys_after_change(Policy::NoEviction), ["all", "stray"]);
     assert_eq!(keys_after_change(Policy::AllKeys), ["all"]);
 }
+
+#[test]
+fn the_only_replica_reports_no_loss_after_a_flush_of_its_marker() {
+    let mut world = crate::histories::cluster(&[1], false);
+    assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":1\r\n");
+    world.run(5000);
+    world.flush_datastore(0, Some(crate::datastore::OWN_DATABASE));
+    assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":2\r\n");
+    world.run(3000);
+    assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":3\r\n");
+    assert_eq!(crate::outages::lost(&world), 0);
+}

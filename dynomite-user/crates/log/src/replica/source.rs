@@ -319,7 +319,8 @@ impl Replica {
             None
         };
         let Some(wait) = wait else { return };
-        if self.go_on_as_best(best_since, cx) < wait || self.is_busy() {
+        // While the connection closes, the survey may still have a marker that the datastore has lost.
+        if cx.out.closes_datastore || self.go_on_as_best(best_since, cx) < wait || self.is_busy() {
             return;
         }
         let has_history = self.phase.survey().marker.is_some()
