@@ -6,7 +6,7 @@
 use crate::faults::Fault;
 use crate::features::Feature;
 use crate::model::{Level, Request, is_read, is_simple};
-use crate::schedule::Run;
+use crate::schedule::{Injected, Run, STABLE_FAULTS};
 use crate::verdict::{KeyCase, Kind};
 
 /// A node looks for a flush once a second, at the time of its next report.
@@ -27,32 +27,52 @@ pub struct Evidence<'a> {
     pub key: Option<&'a KeyCase<'a>>,
 }
 
-pub const KNOWN: &[Known] = &[Known {
-    name: "flushed datastore serves until it is noticed",
-    description: "A flush is noticed after a second at `dc_one`, and at every level only once the log has version 8.",
-    kinds: &[Kind::Value, Kind::Differing],
-    applies: |evidence| evidence.meets_unnoticed_flush(),
-    example: (&[Feature::Flushes], &[Fault::FlushKeys], 0),
-}];
+pub const KNOWN: &[Known] = &[
+    Known {
+        name: "flushed datastore serves until it is noticed",
+        description: "A flush is noticed after a second at `dc_one`, and at every level only once the log has version 8.",
+        kinds: &[Kind::Value, Kind::Differing],
+        applies: |evidence| evidence.meets_unnoticed_flush(),
+        example: (&[Feature::Flushes], &[Fault::FlushKeys], 0),
+    },
+    Known {
+        name: "flush during a rebuild is noticed late",
+        description: "The datastore's last count of keys is 0, so it serves at every level until a sample shows the flush.",
+        kinds: &[Kind::Value, Kind::Differing],
+        applies: |evidence| evidence.meets_flushed_rebuild(),
+        example: (&[Feature::SeveralLosses], &[Fault::DatastoreEmptied, Fault::FlushKeys], STABLE_FAULTS + 11),
+    },
+];
 
 pub fn find(kind: Kind, evidence: &Evidence<'_>) -> Option<&'static Known> {
     KNOWN.iter().find(|known| known.kinds.contains(&kind) && (known.applies)(evidence))
 }
 
 impl Evidence<'_> {
+    /// Returns true if a request was in progress in the datacenter of a flush before that had to be noticed.
+    fn follows_closely(&self, request: &Request, flush: &Injected) -> bool {
+        request.datacenter == self.run.world.nodes[flush.node].place.datacenter
+            && request.began <= flush.at + FLUSH_NOTICED_MILLIS
+            && request.ended() >= flush.at
+    }
+
+    fn meets_flushed_rebuild(&self) -> bool {
+        let Some(case) = self.key else { return false };
+        let history = &case.key.history;
+        let mut flushes = self.run.injected.iter().filter(|one| one.meets_rebuild && history[0].began <= one.at);
+        flushes.any(|flush| history.iter().any(|request| self.follows_closely(request, flush)))
+    }
+
     /// Returns true if a request without a leader may have met the key in a flushed datastore, or the log had no detection yet.
     fn meets_unnoticed_flush(&self) -> bool {
         let Some(case) = self.key else { return false };
         let history = &case.key.history;
         let mut flushes = self.run.injected.iter().filter(|one| one.fault == Fault::FlushKeys);
         flushes.any(|flush| {
-            let datacenter = self.run.world.nodes[flush.node].place.datacenter;
             let meets = |request: &Request| {
                 request.level == Level::One
-                    && request.datacenter == datacenter
                     && request.commands.iter().all(|words| is_read(words) || is_simple(words))
-                    && request.began <= flush.at + FLUSH_NOTICED_MILLIS
-                    && request.ended() >= flush.at
+                    && self.follows_closely(request, flush)
             };
             history[0].began <= flush.at && (!flush.is_newest || history.iter().any(meets))
         })
