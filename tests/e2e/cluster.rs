@@ -47,6 +47,7 @@ mod log_troubles;
 mod mixed_versions;
 mod one_rack;
 mod order;
+mod overload;
 mod partitions;
 mod peer_port;
 mod read_keys;

@@ -224,7 +224,10 @@ impl Router {
                 task.deadline = cx.now + Duration::from_millis(task.call.timeout.into());
             }
         }
+        // The call has used up its time in the worker, so its client could not learn the result.
+        let has_expired = task.call.timeout == 0 && task.blocking.is_none() && matches!(task.sender, Sender::Worker(_));
         let choice = match choice {
+            Choice::Execute(_) | Choice::Final(..) | Choice::Home(_) if has_expired => Choice::Wait(Failure::Lagging),
             Choice::Home(to) if self.acknowledged.may_be_overtaken(&after, to, cx) => Choice::Wait(Failure::NoReplica),
             Choice::Final(to, _) | Choice::Home(to)
                 if task.call.has_writes && cx.peers.load(to, cx.now) == Load::Congested =>

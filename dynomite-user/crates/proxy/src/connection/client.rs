@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use super::buffer::{Inbox, Outbox, Pool, read_once};
 use super::descriptors::Lease;
+use super::intake::Intake;
 use super::peer_server::Role;
 use super::read_state::{ReadState, SocketInput};
 use super::transport::{Interest, PollToken, Socket, Transport};
@@ -27,6 +28,7 @@ pub struct Client<T: Transport> {
     pub need: usize,
     pub input: SocketInput,
     pub state: ReadState,
+    pub(crate) intake: Intake,
     pub lists: WorkLists,
     /// The node is stopping, and has ended its direction of the connection.
     pub is_half_closed: bool,
@@ -130,6 +132,7 @@ impl<T: Transport> Client<T> {
             replica: None,
             role,
             received: 0,
+            intake: Intake::default(),
             last_frames: SmallVec::new(),
             last_datastore: 0,
             is_quiet: false,

@@ -14,6 +14,7 @@ pub mod datastore;
 mod datastore_events;
 pub mod descriptors;
 mod health;
+mod intake;
 pub mod lifecycle;
 pub mod link;
 mod link_stats;

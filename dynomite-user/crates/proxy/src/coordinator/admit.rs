@@ -11,8 +11,19 @@ use crate::coordinator::{Admission, ClientId, Coordinator, Effects, Requester};
 const CROWDED: usize = 8_000;
 /// A client may have so many of them even then.
 const CROWDED_DEPTH: usize = 16;
+/// A client is not read while its unanswered requests have this size: one call in progress, and the next one.
+const INTAKE_BYTES_MAX: usize = 2 << 20;
+/// While the worker's calls in the log have `LOADED_BYTES`, each client has the smaller limit.
+const LOADED_BYTES: usize = 8 << 20;
+const LOADED_INTAKE_BYTES_MAX: usize = 64 << 10;
 
 impl Coordinator {
+    /// Returns the size of unanswered requests at which a client is not read.
+    #[inline]
+    pub(crate) fn intake_bytes_max(&self) -> usize {
+        if self.lanes.bytes_in_progress() < LOADED_BYTES { INTAKE_BYTES_MAX } else { LOADED_INTAKE_BYTES_MAX }
+    }
+
     /// Returns true if long pipelines must wait, because a full link would refuse a request that has no other replica.
     #[inline]
     fn is_crowded(&self) -> bool {

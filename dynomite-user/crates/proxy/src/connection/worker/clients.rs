@@ -120,11 +120,15 @@ impl<H: Host> Worker<H> {
         if client.state.ignores_input() || client.state.is_held() {
             return false;
         }
-        let outstanding_max = match client.role {
-            Role::Client => self.settings.client_outstanding_max,
-            Role::Peer(_) => PEER_OUTSTANDING_MAX,
+        let outstanding = self.coordinator.outstanding(ClientId(index as u32));
+        let has_too_many = match client.role {
+            Role::Peer(_) => outstanding >= PEER_OUTSTANDING_MAX,
+            Role::Client => {
+                // TCP does not slow down an adopted client, so its unread requests would pile up in the kernel.
+                let bytes = if H::is_adopted(&client.adoption) { 0 } else { client.intake.bytes(outstanding) };
+                outstanding >= self.settings.client_outstanding_max || bytes >= self.coordinator.intake_bytes_max()
+            }
         };
-        let has_too_many = self.coordinator.outstanding(ClientId(index as u32)) >= outstanding_max;
         let limit = client.state.check_limits(client.outbox.len(), has_too_many, self.io.now);
         if limit == Some(ReadLimit::UnreadReplies) && client.lists.insert(WorkList::UnreadReplies) {
             self.unread.push(index);
@@ -251,6 +255,7 @@ impl<H: Host> Worker<H> {
         if let Some(client) = self.io.clients.get_mut(index) {
             client.decoder = Some(decoder);
             client.need = need;
+            client.intake.add(done, outstanding, self.coordinator.outstanding(id));
             client.is_proven |= requests > 0;
         }
         if may_defer && self.stats.get(Stat::hot_key_hits) > hits_before && self.coordinator.outstanding(id) > 0 {

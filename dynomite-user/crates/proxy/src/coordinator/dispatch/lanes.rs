@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use dynomite_base::Moment;
-use dynomite_log::call::{Call, Caller, Submission};
+use dynomite_log::call::{Call, Caller, Outcome, Submission};
 use dynomite_ring::TokenSet;
 
 use crate::coordinator::dispatch::shared_calls::SharedCalls;
@@ -27,6 +27,8 @@ pub(crate) struct Run {
     pub tickets: Vec<Ticket>,
     pub client: ClientId,
     pub started: Moment,
+    /// Its time limit counts from here. A wait behind successful calls of its own client does not count.
+    pub timed_from: Moment,
     /// No request may join it.
     pub is_closed: bool,
     /// A request may add an element for which another client waits.
@@ -41,6 +43,7 @@ pub(crate) struct Lanes {
     open: Option<(Lane, Run)>,
     due: Vec<Lane>,
     in_progress: BTreeMap<u64, (Lane, Run)>,
+    bytes_in_progress: usize,
     last_number: u64,
     others: Vec<Submission>,
     pub shared: SharedCalls,
@@ -80,6 +83,7 @@ impl Lanes {
     pub fn send(&mut self, run: Option<Run>, submission: impl FnOnce(Option<Caller>) -> Submission) {
         let caller = run.map(|run| {
             self.last_number += 1;
+            self.bytes_in_progress += run.call.frames.len();
             self.in_progress.insert(self.last_number, ((0, u64::MAX), run));
             Caller { worker: 0, number: self.last_number }
         });
@@ -99,7 +103,8 @@ impl Lanes {
             self.last_number += 1;
             run.call.frames = std::mem::take(&mut run.frames).into();
             (run.call.requests, run.call.started) = (run.tickets.len() as u32, Some(run.started));
-            let waited = now.since(run.started).as_millis() as u32;
+            self.bytes_in_progress += run.call.frames.len();
+            let waited = now.since(run.timed_from).as_millis() as u32;
             let scripts = std::mem::take(&mut run.call.scripts);
             let call = Call { timeout: run.call.timeout.saturating_sub(waited), scripts, ..run.call.clone() };
             submissions.push(Submission::Call(Caller { worker, number: self.last_number }, call, run.tokens.clone()));
@@ -114,14 +119,23 @@ impl Lanes {
         submissions
     }
 
+    pub fn bytes_in_progress(&self) -> usize {
+        self.bytes_in_progress
+    }
+
     pub fn is_idle(&self) -> bool {
         self.in_progress.is_empty() && self.queued.is_empty() && self.open.is_none()
     }
 
     /// The writer has answered a call. Returns the id of its client's session, and its requests.
-    pub fn end(&mut self, number: u64) -> Option<(u64, Run)> {
+    pub fn end(&mut self, number: u64, outcome: &Outcome, now: Moment) -> Option<(u64, Run)> {
         let (lane, run) = self.in_progress.remove(&number)?;
+        self.bytes_in_progress -= run.call.frames.len();
         self.close_open();
+        // After a failure the next call gets no new time, so that an outage fails a whole pipeline within one timeout.
+        if let Some(next) = self.queued.get_mut(&lane).and_then(VecDeque::front_mut) {
+            next.timed_from = if outcome.is_ok() { now } else { next.timed_from.max(run.timed_from) };
+        }
         self.due.push(lane);
         Some((lane.0, run))
     }

@@ -35,7 +35,7 @@ impl Coordinator {
             let answer = |(number, outcome)| self.on_call_answered(number, outcome, reply_bytes_max, now, effects);
             return parts.into_iter().for_each(answer);
         }
-        let Some((id, run)) = self.lanes.end(number) else { return };
+        let Some((id, run)) = self.lanes.end(number, &outcome, now) else { return };
         if run.call.level != Level::One && run.call.wait.is_none() {
             self.stats
                 .add(if outcome.is_ok() { Stat::quorum_agreed } else { Stat::quorum_lost }, run.tickets.len() as u64);

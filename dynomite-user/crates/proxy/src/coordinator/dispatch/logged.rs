@@ -87,6 +87,7 @@ fn new_run(client: ClientId, tokens: &TokenSet, level: Level, timeout: Duration,
         tickets: Vec::new(),
         client,
         started: now,
+        timed_from: now,
         is_closed: false,
         may_push: false,
     }
@@ -336,7 +337,7 @@ impl Coordinator {
             (state.logged.outstanding, state.logged.lanes) = (state.logged.outstanding + 1, self.topology.epoch());
         }
         let tickets = vec![self.open_logged(reply_to, transform, work, now)];
-        self.lanes.run_for((id, run.tokens.id()), |_| false, || Run { tickets, started: now, ..run });
+        self.lanes.run_for((id, run.tokens.id()), |_| false, || Run { tickets, started: now, timed_from: now, ..run });
     }
 
     pub(crate) fn log_transaction(
