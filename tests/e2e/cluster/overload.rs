@@ -54,3 +54,23 @@ fn a_bulk_load_without_replies_is_read_to_its_end() {
     loader.send(format!("set large 0 0 100000 noreply\r\n{}\r\n", "v".repeat(100_000)).repeat(100).as_bytes());
     assert_eq!(loader.memcache("delete large"), "DELETED\r\n");
 }
+
+#[test]
+fn many_slow_reads_are_executed_once() {
+    const CLIENTS: usize = 400;
+    let Some((cluster, follower)) = three_racks(Shape::log(1, 3, 1).line("timeout: 20000")) else { return };
+    let script = "local function now() local time = redis.call('TIME') return time[1] * 1e6 + time[2] end \
+                  local start = now() while now() < start + 4000 do end return redis.call('BITCOUNT', KEYS[1])";
+    let mut clients: Vec<_> = (0..CLIENTS).map(|_| cluster.client(follower)).collect();
+    for client in &mut clients {
+        client.send(&request(["EVAL_RO", script, "1", "key"]));
+    }
+    for client in &mut clients {
+        assert_eq!(client.reply(), Value::Integer(0));
+    }
+    let executions = cluster.datastores().into_iter().filter_map(|mut datastore| {
+        let info = datastore.ask("INFO commandstats").text();
+        info.split_once("cmdstat_bitcount:calls=")?.1.split(',').next()?.parse::<usize>().ok()
+    });
+    assert_eq!(executions.sum::<usize>(), CLIENTS);
+}

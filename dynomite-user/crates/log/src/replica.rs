@@ -15,7 +15,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `batches`, `flight`, `session`, `pace` | plans a batch, handles its replies, and chooses its time |
+//! | `batches`, `flight`, `session`, `pace`, `batch_limit` | plans a batch, handles its replies, and chooses its time and size |
 //! | `apply`, `restores`, `steps` | the commands for entries and images of other replicas, and their replies |
 //! | `job`, `execute`, `markers` | the other parts of a batch: calls, and the marker |
 //! | `held`, `open_keys`, `void` | replies that wait for a majority, and decisions that never get one |
@@ -34,6 +34,7 @@
 mod apply;
 mod archive;
 mod backlog;
+mod batch_limit;
 mod batches;
 mod bridge;
 mod cache;
@@ -133,6 +134,7 @@ pub struct Replica {
     session: session::Session,
     markers: markers::Markers,
     pace: pace::Pace,
+    batch_limit: batch_limit::BatchLimit,
     libraries: redis::libraries::Libraries,
     limits: redis::limits::SizeLimits,
     flush_rights: redis::flush_rights::FlushRights,

@@ -59,6 +59,8 @@ pub struct Router {
     repeatable: BTreeSet<(NodeId, u64)>,
     /// The tasks of other nodes' blocking commands, by their senders and ids.
     waits: BTreeMap<(NodeId, u64), u64>,
+    /// The senders and ids of the other calls without writes that are in progress here.
+    reads: BTreeSet<(NodeId, u64)>,
     /// The blocking commands of this node: their clients, and their tasks.
     clients: BTreeSet<(u64, u64)>,
     calls_sent: u64,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::batch_limit::BatchLimit;
 use super::flight::Flight;
 use super::job::{Job, Running};
 use super::{Replica, cache};
@@ -200,6 +201,10 @@ impl Replica {
                 }
                 self.speculation.on_answer();
                 flight.observe(cx);
+                if !flight.jobs.is_empty() {
+                    self.batch_limit =
+                        BatchLimit::after(flight.jobs.len(), cx.now.since(flight.sent_at), replies.len());
+                }
                 self.limits.on_executed(&flight.batch);
                 self.complete(*flight, &replies, Value::of(found).text(), cx);
             }

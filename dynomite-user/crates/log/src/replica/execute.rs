@@ -54,6 +54,7 @@ impl Replica {
             let awaits_entries = watching::awaits_entries(flight, &job.call);
             self.holds_entries |= awaits_entries;
             let is_ready = (flight.jobs.is_empty() || job.term == flight.term)
+                && flight.jobs.len() < self.batch_limit.calls()
                 && flight.batch.count() - first < COMMANDS_MAX
                 && (flight.batch.bytes() < BYTES_MAX || flight.jobs.is_empty())
                 && (!self.libraries.is_unchecked() || flight.write_error.is_some())

@@ -97,6 +97,7 @@ impl Replica {
             session: Default::default(),
             markers: Default::default(),
             pace: Default::default(),
+            batch_limit: Default::default(),
             libraries: Default::default(),
             limits: Default::default(),
             flush_rights: Default::default(),

@@ -43,10 +43,11 @@ impl Router {
             self.resting.remove(number);
             task.call.wait.into_iter().for_each(|wait| _ = self.clients.remove(&(wait.client, number)));
         }
-        if let Sender::Node(node, id) = task.sender
-            && self.waits.get(&(node, id)) == Some(&number)
-        {
-            self.waits.remove(&(node, id));
+        if let Sender::Node(node, id) = task.sender {
+            self.reads.remove(&(node, id));
+            if self.waits.get(&(node, id)) == Some(&number) {
+                self.waits.remove(&(node, id));
+            }
         }
         Some(task)
     }

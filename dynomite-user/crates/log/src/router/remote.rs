@@ -135,7 +135,13 @@ impl Router {
             Some(receipt) if receipt.is_repetition && receipt.receiver != cx.process => return,
             // The first message may reach another process than its sender has expected. It is not repeated there.
             Some(receipt) => cx.calls.on_call(from, id, receipt, cx.view.now),
-            None => Arrival::First,
+            None if call.has_writes || call.wait.is_some() || id == UNANSWERED => Arrival::First,
+            // A read that waits for a busy datastore is sent again, and a second execution would add to the load.
+            None if self.reads.contains(&(from, id)) => Arrival::Repeated(None),
+            None => {
+                self.reads.insert((from, id));
+                Arrival::First
+            }
         };
         match arrival {
             Arrival::First => self.open(Sender::Node(from, id), *call, Some(route), replica, cx),
