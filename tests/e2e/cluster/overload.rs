@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use dynomite_tests::resp::request;
+use dynomite_tests::resp::{request, words};
 use dynomite_tests::{Cluster, Node, Shape, Value};
 
 use super::log_rings::at_quorum;
@@ -73,4 +73,19 @@ fn many_slow_reads_are_executed_once() {
         info.split_once("cmdstat_bitcount:calls=")?.1.split(',').next()?.parse::<usize>().ok()
     });
     assert_eq!(executions.sum::<usize>(), CLIENTS);
+}
+
+#[test]
+fn a_pipeline_of_large_reads_is_not_held_at_once() {
+    const COUNT: usize = 600;
+    let Some((cluster, follower)) = three_racks(Shape::log(1, 3, 1)) else { return };
+    let leader = &cluster.members[cluster.until_led()].node;
+    let before = peak_megabytes(leader);
+    let (mut client, value) = (cluster.client(follower), "v".repeat(256 << 10));
+    assert_eq!(client.call(["SET", "large", &value]), Value::ok());
+    client.send(&words("GET large").repeat(COUNT));
+    let value = Value::bulk(value);
+    assert_eq!((0..COUNT).filter(|_| client.reply() == value).count(), COUNT);
+    let grown = peak_megabytes(leader) - before;
+    assert!(grown < 150, "replies of 150 MB have added {grown} MB");
 }

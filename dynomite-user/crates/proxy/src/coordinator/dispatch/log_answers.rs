@@ -48,6 +48,7 @@ impl Coordinator {
         });
         let mut state = client_mut(&mut self.clients, run.client).filter(|state| state.session.id() == id);
         if let Some(state) = &mut state {
+            state.logged.window.on_replies(state.logged.outstanding, run.tickets.len(), replies.frames.len());
             state.logged.outstanding -= run.tickets.len();
             state.logged.is_unapplied |= replies.is_unapplied;
             state.logged.wait.take_if(|_| run.call.wait.is_some());

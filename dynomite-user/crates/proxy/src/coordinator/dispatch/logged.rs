@@ -5,6 +5,7 @@
 //! writer. A request that must take the other way than its predecessors waits for their replies.
 
 mod barriers;
+mod read_window;
 pub(crate) mod scripts;
 mod waits;
 
@@ -40,6 +41,7 @@ pub(crate) const NOT_FROM_PEERS: &str = "Dynomite: this node has replication: lo
 pub(crate) struct LoggedClient {
     /// Its requests that the writer has not answered.
     pub outstanding: usize,
+    pub window: read_window::ReadWindow,
     /// The `Coordinator::lanes_of` of those requests.
     lanes: u64,
     /// It waits in the writer, for an element or for replicas.
@@ -177,6 +179,9 @@ impl Coordinator {
         match (is_logged && state.requester == Requester::Client, state.logged.outstanding) {
             (true, 0) if !state.reply_queue.is_empty() => Some(Route::AfterReplies),
             (true, 1..) if state.logged.lanes != self.lanes_of(request) => Some(Route::AfterReplies),
+            (true, count) if command.kind == Kind::Read && !state.logged.window.admits(count) => {
+                Some(Route::AfterReplies)
+            }
             (true, _) => Some(Route::Logged),
             // The leader must have forgotten its scripts before the client's next one.
             (false, 0) => (command.script == ScriptUse::Flush).then_some(Route::EveryNode),

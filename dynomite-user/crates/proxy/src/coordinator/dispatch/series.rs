@@ -82,6 +82,9 @@ impl Coordinator {
             && level.is_none_or(|level| state.levels.of(&request) == level)
             && (way != Way::FirstReplica || request.command.fast)
             && (way != Way::Logged || requests.is_empty() || !self.pops_waited_key(&request))
+            && (way != Way::Logged
+                || request.command.kind == Kind::Write
+                || state.logged.window.admits(state.logged.outstanding + requests.len()))
             && state.session.refusal(&request).is_none()
             && (version == Version::Resp2 || transform_of(&request, &state.session) == transform)
             && let Some((target, token)) = self.target_in_series(way, request.key.unwrap_or_default())
