@@ -3,7 +3,7 @@
 use std::thread;
 
 use dynomite_tests::resp::{request, words};
-use dynomite_tests::{Cluster, Node, Shape, Value};
+use dynomite_tests::{Cluster, Node, Shape, Value, until};
 
 use super::log_rings::at_quorum;
 
@@ -88,4 +88,22 @@ fn a_pipeline_of_large_reads_is_not_held_at_once() {
     assert_eq!((0..COUNT).filter(|_| client.reply() == value).count(), COUNT);
     let grown = peak_megabytes(leader) - before;
     assert!(grown < 150, "replies of 150 MB have added {grown} MB");
+}
+
+#[test]
+fn pipelined_transactions_share_their_quorum_rounds() {
+    const COUNT: i64 = 3000;
+    let Some((cluster, follower)) = three_racks(Shape::log(1, 3, 1)) else { return };
+    let mut client = cluster.client(follower);
+    let lines = ["MULTI", "INCR hits", "EXPIRE hits 600", "EXEC", "SET other 1"];
+    client.send(&lines.map(words).concat().repeat(COUNT as usize));
+    for count in 1..=COUNT {
+        let replies = lines.map(|_| client.reply());
+        assert_eq!(replies[3].elements(), [Value::Integer(count), Value::Integer(1)]);
+        assert_eq!(replies[4], Value::ok());
+    }
+    cluster.until_equal();
+    let node = &cluster.members[follower].node;
+    until("the calls are counted", || node.stat("calls_forwarded") > 0);
+    assert!(node.stat("calls_forwarded") < 300, "{} calls", node.stat("calls_forwarded"));
 }

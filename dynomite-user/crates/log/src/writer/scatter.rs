@@ -1,10 +1,10 @@
 //! Divides a call among several shards, and puts their replies into the order of its requests.
 
 use dynomite_protocol::resp::encode;
-use dynomite_protocol::{Flags, Kind, Merge, Protocol, Request, Routing, memcache, split, write_error};
+use dynomite_protocol::{Flags, Kind, Merge, Protocol, Request, Routing, Stateful, memcache, split, write_error};
 
 use crate::batch::{Frames, each_request};
-use crate::call::{Call, Outcome, Replies};
+use crate::call::{Call, Guard, Outcome, Replies};
 use crate::effect::forms::is_repeated_change;
 use crate::effect::{Value, integer};
 use crate::memcached::reply_for_client;
@@ -32,23 +32,32 @@ fn is_keyless_write(request: &Request<'_>) -> bool {
     request.key.is_none() && request.command.kind == Kind::Write && request.command.runs_script()
 }
 
+/// Returns the position of the shard that can execute all these requests, if there is one.
+fn only_shard(frames: &[u8], guards: &[Guard], position: &impl Fn(&[u8]) -> usize) -> Option<usize> {
+    let mut used: Vec<usize> = guards.iter().map(|guard| position(guard.key())).collect();
+    let mut has_no_place = false;
+    each_request(frames, |request| {
+        used.extend(request.keys().map(position));
+        has_no_place |= is_for_all(request) || is_keyless_write(request);
+    });
+    used.dedup();
+    (used.len() <= 1 && !has_no_place).then(|| used.first().copied().unwrap_or_default())
+}
+
 /// Returns the calls, each with the position of its shard. `None`: the only call is the whole one.
 pub fn scatter(call: Call, shards: usize, position: impl Fn(&[u8]) -> usize) -> (Vec<(usize, Call)>, Option<Gather>) {
     if shards == 1 {
         return (vec![(0, call)], None);
     }
-    let mut used: Vec<usize> = call.guards.iter().map(|guard| position(guard.key())).collect();
-    let (mut is_atomic, mut has_no_place) = (call.wait.is_some(), call.barrier.is_some());
-    each_request(&call.frames, |request| {
-        used.extend(request.keys().map(&position));
-        is_atomic |= matches!(request.command.routing, Routing::Stateful(_));
-        has_no_place |= is_for_all(request) || is_keyless_write(request);
-    });
-    used.dedup();
-    match used[..] {
-        [] | [_] if !has_no_place => return (vec![(used.first().copied().unwrap_or_default(), call)], None),
-        _ if is_atomic => return (Vec::new(), Some(Gather(vec![Reply::Refused]))),
-        _ => {}
+    if call.barrier.is_none()
+        && let Some(shard) = only_shard(&call.frames, &call.guards, &position)
+    {
+        return (vec![(shard, call)], None);
+    }
+    let mut is_atomic = call.wait.is_some() || !call.guards.is_empty();
+    each_request(&call.frames, |request| is_atomic |= request.command.routing == Routing::Stateful(Stateful::Watch));
+    if is_atomic {
+        return (Vec::new(), Some(Gather(vec![Reply::Refused])));
     }
     let (mut parts, mut replies) = (Vec::<(usize, Vec<u8>)>::new(), Vec::new());
     let mut add = |shard: usize, frame: &[u8]| {
@@ -59,7 +68,18 @@ pub fn scatter(call: Call, shards: usize, position: impl Fn(&[u8]) -> usize) -> 
         parts[at].1.extend_from_slice(frame);
         at
     };
+    let mut transaction: Option<Vec<u8>> = None;
     each_request(&call.frames, |request| {
+        let routing = request.command.routing;
+        if transaction.is_some() || routing == Routing::Stateful(Stateful::Multi) {
+            transaction.get_or_insert_default().extend_from_slice(request.frame);
+            if routing == Routing::Stateful(Stateful::Exec) {
+                let frames = transaction.take().unwrap_or_default();
+                let shard = only_shard(&frames, &[], &position);
+                replies.push(shard.map_or(Reply::Refused, |shard| Reply::One(add(shard, &frames))));
+            }
+            return;
+        }
         let first = request.key.map_or(0, &position);
         replies.push(if is_for_all(request) || call.barrier.is_some() {
             Reply::All((0..shards).map(|shard| add(shard, request.frame)).collect())
@@ -176,6 +196,14 @@ mod tests {
         for lines in ["multi;incr a;incr b;exec", "multi;flushdb;exec", "watch a b", "eval return 0"] {
             assert_eq!(join(divide(lines).1, &[]), format!("-ERR {SEVERAL_SHARDS}\r\n"), "{lines}");
         }
+    }
+
+    #[test]
+    fn each_transaction_of_a_pipeline_goes_to_its_own_shard() {
+        let (calls, gather) = divide("multi;incr b;exec;incr a;multi;incr a;incr b;exec;multi;incr a;exec");
+        assert_eq!(calls, "1: multi;incr b;exec | 0: incr a;multi;incr a;exec");
+        let joined = join(gather, &[Ok("*1\r\n:7\r\n"), Ok(":1\r\n*1\r\n:2\r\n")]);
+        assert_eq!(joined, format!("*1\r\n:7\r\n:1\r\n-ERR {SEVERAL_SHARDS}\r\n*1\r\n:2\r\n"));
     }
 
     #[test]

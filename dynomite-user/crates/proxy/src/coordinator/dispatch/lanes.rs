@@ -64,6 +64,23 @@ impl Lanes {
         &mut self.open.get_or_insert_with(|| (lane, new())).1
     }
 
+    /// Adds a run to a lane. Unless it is closed, it joins the newest one there if both have the same level and database.
+    pub fn append(&mut self, lane: Lane, run: Run) {
+        let (is_closed, level, database) = (run.is_closed, run.call.level, run.call.database);
+        let joins = |last: &Run| !is_closed && last.call.level == level && last.call.database == database;
+        let mut unplaced = Some(run);
+        let last = self.run_for(lane, joins, || unplaced.take().expect("the run is placed once"));
+        if let Some(run) = unplaced {
+            last.frames.extend(run.frames);
+            last.tickets.extend(run.tickets);
+            last.may_push |= run.may_push;
+            last.call.needs_leader |= run.call.needs_leader;
+            last.call.has_writes |= run.call.has_writes;
+            last.call.has_scripts |= run.call.has_scripts;
+            last.call.scripts.extend(run.call.scripts);
+        }
+    }
+
     /// Returns the run that `run_for` has just returned.
     pub fn newest(&mut self) -> Option<&mut Run> {
         self.open.as_mut().map(|(_, run)| run)

@@ -157,7 +157,8 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
-        if self.shards().count() == 1 || !transaction::is_executed(reply.frame) {
+        // A transaction with a message has a closed run of its own.
+        if !run.is_closed || self.shards().count() == 1 || !transaction::is_executed(reply.frame) {
             return;
         }
         let token = run.tokens.ranges().first().map(|(first, _)| Token(*first));

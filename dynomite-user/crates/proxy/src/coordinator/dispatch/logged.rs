@@ -7,6 +7,7 @@
 mod barriers;
 mod read_window;
 pub(crate) mod scripts;
+mod transactions;
 mod waits;
 
 use std::time::Duration;
@@ -15,8 +16,6 @@ use dynomite_base::{Moment, Stat};
 use dynomite_log::call::{Call, Guard, LastWrite, Level, Submission};
 use dynomite_protocol::resp::element_cursor::ElementCursor;
 use dynomite_protocol::resp::encode::Version;
-use dynomite_protocol::resp::state::Transaction;
-use dynomite_protocol::resp::transaction;
 use dynomite_protocol::{
     Across, Database, Flags, Keys, Kind, Merge, Protocol, Request, Routing, ScriptUse, Stateful, split,
 };
@@ -342,53 +341,7 @@ impl Coordinator {
             (state.logged.outstanding, state.logged.lanes) = (state.logged.outstanding + 1, self.topology.epoch());
         }
         let tickets = vec![self.open_logged(reply_to, transform, work, now)];
-        self.lanes.run_for((id, run.tokens.id()), |_| false, || Run { tickets, started: now, timed_from: now, ..run });
-    }
-
-    pub(crate) fn log_transaction(
-        &mut self,
-        client: ClientId,
-        transaction: Transaction,
-        is_watched: bool,
-        now: Moment,
-    ) {
-        let Some(state) = client_mut(&mut self.clients, client) else { return };
-        let guards = Some(std::mem::take(&mut state.logged.guards)).filter(|_| is_watched).unwrap_or_default();
-        let token = transaction.token.or(is_watched.then_some(state.watched));
-        let (frames, mut shapes) = transaction.into_frames();
-        shapes.retain(|_| state.session.version() == Version::Resp3);
-        let reply = (ReplyTo::Client(state.reply_queue.take(client)), Work::Transaction(shapes), ReplyTransform::AsIs);
-        if let Some(prepared) = self.prepare_transaction(client, token, frames, guards) {
-            self.submit(prepared, reply, now);
-        }
-    }
-
-    /// Returns the call for the frames from MULTI to EXEC.
-    pub(crate) fn prepare_transaction(
-        &mut self,
-        client: ClientId,
-        token: Option<Token>,
-        frames: Vec<u8>,
-        guards: Vec<Guard>,
-    ) -> Option<Prepared> {
-        let state = client_mut(&mut self.clients, client)?;
-        let (levels, is_resp3) = (state.levels.clone(), state.session.version() == Version::Resp3);
-        let mut read_level = Level::One;
-        let (mut has_writes, mut has_flush, mut has_scripts, mut scripts) = (false, false, false, Vec::new());
-        transaction::each(&frames, |request| {
-            has_writes |= request.command.kind == Kind::Write;
-            if !matches!(request.command.routing, Routing::Stateful(_)) {
-                read_level = read_level.max(level_of(levels.of(request), Kind::Read));
-            }
-            has_flush |= request.command.has(Flags::WRITES_ALL_KEYS);
-            has_scripts |= request.command.runs_script();
-            scripts.extend(request.command.runs_script().then(|| self.script_text(request)).flatten());
-        });
-        let mut prepared = self.run_alone(client, token, frames)?;
-        let call = &mut prepared.run.call;
-        let level = if has_writes { call.level } else { call.level.max(read_level) };
-        *call = Call { level, has_writes, has_flush, has_scripts, is_resp3, scripts, guards, ..std::mem::take(call) };
-        Some(prepared)
+        self.lanes.append((id, run.tokens.id()), Run { tickets, started: now, timed_from: now, ..run });
     }
 
     /// Returns true if these keys are in several shards.
