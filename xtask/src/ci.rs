@@ -128,7 +128,9 @@ impl Run {
             Action::Simulations(lines) => self.execute_all(lines.iter().map(|line| idle_simulation(line)))?,
             Action::NewSeeds(lines) => {
                 let first = self.first_new_seed;
-                self.execute_all(lines.iter().map(|line| idle_simulation(&format!("{line} --from {first}"))))?;
+                self.execute_all(
+                    lines.iter().map(|line| idle_simulation(&format!("{line} --stable-faults --from {first}"))),
+                )?;
                 return Ok(format!(", from {first}"));
             }
             Action::WithoutFeatures(line) => {
