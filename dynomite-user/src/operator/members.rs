@@ -2,8 +2,9 @@
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use dynomite_base::Clock;
 use dynomite_user::admin::decommission::{self, Leavers};
 use dynomite_user::admin::memory::{self, Step};
 use dynomite_user::admin::status::{self, MemberRow};
@@ -90,14 +91,15 @@ pub async fn until_left(flags: Flags, (host, port, _): Target<'_>) -> ExitCode {
     };
     // In the only rack a job leaves, and the state is LEAVING only while that runs.
     let mut was_idle = false;
-    let mut answered_at = Instant::now();
+    let clock = Clock::start();
+    let mut answered_at = clock.now();
     loop {
         let reply = state().await.ok_or_else(|| format!("{host}:{port} no longer answers"));
         if reply.is_ok() {
-            answered_at = Instant::now();
+            answered_at = clock.now();
         }
         match reply {
-            Err(_) if answered_at.elapsed() < SILENCE_TIMEOUT => {}
+            Err(_) if clock.now().since(answered_at) < SILENCE_TIMEOUT => {}
             Err(why) => return fail(UNREACHED, &why),
             Ok((state, _)) if state == "LEFT" => {
                 // A node that stops before the members know would remain a member that is down.

@@ -32,7 +32,7 @@ fn read_items_of_memcached_survive_a_failover() {
     check(
         Shape::memcached_log(1, 3, 1).datastore_options(&["-m", "16"]),
         |client, key, value| {
-            assert_eq!(client.memcache(&format!("set {key} 0 0 {}\r\n{value}", value.len())), "STORED\r\n")
+            assert_eq!(client.memcache(&format!("set {key} 0 0 {}\r\n{value}", value.len())), "STORED\r\n");
         },
         |client, keys| client.memcache(&format!("get{keys}")).matches("VALUE ").count(),
     );

@@ -35,7 +35,7 @@ pub enum Branch {
     UnknownHolder,
 }
 
-/// What the writers of one thread have done.
+/// The rare events at the writers of one thread.
 #[cfg(feature = "testing")]
 #[derive(Default)]
 pub struct Coverage {

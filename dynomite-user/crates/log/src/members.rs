@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use dynomite_protocol::resp::element_cursor::ReplicaTag;
 use dynomite_ring::{Node, PeerId, Shards, Token, TokenSet, Topology, fingerprint_of};
 
 use crate::position::NodeId;
@@ -31,8 +30,8 @@ pub struct Ring {
     fingerprint: u64,
     shards: Option<Shards>,
     pub(crate) own: TokenSet,
-    /// The name of this node in the cursors of HSCAN, SSCAN and ZSCAN.
-    pub(crate) tag: ReplicaTag,
+    /// A hash of this node's place, which the workers of all nodes compute alike.
+    pub(crate) own_fingerprint: u64,
     /// The tokens of this node's configuration, at which its ranges end.
     pub(crate) ends: Vec<Token>,
 }
@@ -68,7 +67,7 @@ impl Ring {
             fingerprint: members().fold(0, |sum: u64, member| sum.rotate_left(7).wrapping_add(member.id.0)),
             shards: Some(Shards::of(topology)),
             own: own_tokens,
-            tag: ReplicaTag::of(fingerprint_of(std::iter::once(own))),
+            own_fingerprint: fingerprint_of(std::iter::once(own)),
             ends: own.tokens.clone(),
             nodes,
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_protocol::resp::arguments::Arguments;
-use dynomite_protocol::resp::element_cursor::{ElementCursor, WANDERING};
+use dynomite_protocol::resp::element_cursor::{ElementCursor, ReplicaTag, WANDERING};
 use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::resp::{encode, transaction, trimming};
 use dynomite_protocol::{Command, Database, Flags, Kind as Access, Protocol, Request, Routing, Stateful};
@@ -170,7 +170,9 @@ impl Replica {
                 return Planned::Libraries;
             }
             if let Some(cursor) = ElementCursor::read(request) {
-                let Some(cursor) = cursor.at(cx.ring.tag) else { return Planned::Known(WANDERING) };
+                let Some(cursor) = cursor.at(ReplicaTag::of(cx.ring.own_fingerprint)) else {
+                    return Planned::Known(WANDERING);
+                };
                 let mut step = Vec::new();
                 cursor.write_request(request, &mut step);
                 flight.batch.push(&step);

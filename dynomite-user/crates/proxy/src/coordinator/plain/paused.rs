@@ -105,15 +105,9 @@ impl Coordinator {
             Work::Background(background) => writes(background.request()),
             Work::Fragments(fragments) => match &fragments.join {
                 Join::Led(led) => writes(led.frame()),
-                // Its fragments are requests as well.
-                Join::Merge(_)
-                | Join::Nodes(_)
-                | Join::Parts(_)
-                | Join::Guarded(_)
-                | Join::OwnerScan(_)
-                | Join::ElementScan(_)
-                | Join::Slot(_) => false,
                 Join::Flush(_) => true,
+                // Its fragments are requests as well.
+                _ => false,
             },
             _ => true,
         }
