@@ -1,5 +1,6 @@
 //! Flushes through the log: those in scripts, and those that the datastores forbid.
 
+use dynomite_tests::cluster::Member;
 use dynomite_tests::{Cluster, Shape, Value, until};
 
 use super::log_rings::{at_quorum, start_racks};
@@ -17,6 +18,8 @@ fn a_flush_in_a_script_is_not_taken_for_that_of_another_client() {
         assert_eq!(client.ask("INCR b"), Value::Integer(1));
     }
     cluster.until_equal();
+    let lines = |member: &Member| member.node.log().matches("script has executed flushdb").count();
+    until("each flush has its line", || cluster.members.iter().map(lines).sum::<usize>() == 5);
     for log in cluster.members.iter().map(|member| member.node.log()) {
         assert!(!log.contains("another client has flushed"), "{log}");
     }

@@ -96,7 +96,10 @@ impl FlushCheck {
 
     /// Counts the flushes of the batch's scripts, which only their records show.
     pub fn on_records(&mut self, records: &[Value<'_>]) {
-        self.own += recorder::count_flushes(records);
+        for _ in 0..recorder::count_flushes(records) {
+            tracing::info!("a client's script has executed flushdb");
+            self.on_own_flush();
+        }
     }
 
     pub fn on_info_planned(&mut self) {
