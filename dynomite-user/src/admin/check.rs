@@ -190,7 +190,7 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
     if report.server.datastore_slow_seconds >= SLOW_SECONDS {
         let seconds = report.server.datastore_slow_seconds;
         let finding = format!("its datastore is slow: replies took over 100 ms in {seconds} of the last 10 seconds");
-        found.problem(address, finding, "read that datastore's SLOWLOG, and check the load of its host");
+        found.problem(address, finding, "check the load of that datastore's host, and the SLOWLOG of a Redis");
     }
     if let Some(datastore) = report.datastore.as_ref().filter(|datastore| !datastore.evicts)
         && datastore.memory_bytes_max > 0
