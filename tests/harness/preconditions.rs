@@ -48,8 +48,9 @@ impl Cluster {
             until("a node's log has its leaders and its newest version", || {
                 let info: serde_json::Value = serde_json::from_str(&node.get("/info")).expect("it is JSON");
                 let log = &info["log"];
-                log["enabled"] != 1
-                    || log["ready"] == 1 && log["has_leader"] == 1 && log["version"] == log["version_max"]
+                // A node without other members keeps the oldest version, because it may yet meet an earlier release.
+                let has_version = log["version"] == log["version_max"] || self.members.len() == 1;
+                log["enabled"] != 1 || log["ready"] == 1 && log["has_leader"] == 1 && has_version
             });
             if has_redis && self.members.len() > 1 && has_open_plain_peer_port(node) {
                 node.until_confirmed();
