@@ -78,12 +78,15 @@ pub fn check_replies(cluster: &Cluster) {
                 lines.extend(["GET n0".to_owned(), format!("AUTH {password}")]);
             }
         }
-        let [wanted, got] = clients.each_mut().map(|client| {
-            client.send(&lines.iter().flat_map(|line| words(line)).collect::<Vec<u8>>());
-            let replies = lines.iter().map(|line| (line, client.reply()));
-            replies.filter(|(line, _)| !line.starts_with("HELLO")).collect::<Vec<_>>()
-        });
-        assert_eq!(got, wanted);
+        let [reference, client] = &mut clients;
+        client.send(&lines.iter().flat_map(|line| words(line)).collect::<Vec<u8>>());
+        for line in &lines {
+            // Redis gets no pipeline, because it closes a client that RESET logs out while replies are unsent.
+            let (wanted, got) = (reference.ask(line), client.reply());
+            if !line.starts_with("HELLO") {
+                assert_eq!(got, wanted, "{line} in {lines:?}");
+            }
+        }
     }
     cluster.until_equal();
 }
