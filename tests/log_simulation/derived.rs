@@ -91,7 +91,11 @@ fn a_late_flush_spares_the_result() {
     let results = with_and_without(Rule::Spare, || {
         let mut world = cluster(&[1, 1], false);
         ask(&mut world, 0, 0, "SADD s a;PEXPIRE s 600000;SET other 1");
-        write_concurrently(&mut world, ["FLUSHDB", "RENAME s k1"]);
+        isolate(&mut world, 0);
+        ask(&mut world, 0, 0, "FLUSHDB");
+        ask(&mut world, 1, 1, "RENAME s k1");
+        world.cuts.clear();
+        world.run(2000);
         keys(&mut world)
     });
     assert_eq!(results, [vec!["k1"], Vec::new()]);

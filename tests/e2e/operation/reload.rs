@@ -131,7 +131,10 @@ fn limits_act_after_a_reload() {
     );
     let mut large = node.client();
     large.send(&request([b"SET".as_slice(), b"k", &vec![b'x'; 32 << 20]]));
-    large.send(&words("GET k"));
+    // The node reads nothing more from that client until its request is answered.
+    until("the request is taken", || node.stat("client_write_requests") == 1);
+    let mut other = node.client();
+    other.send(&words("GET k"));
     until("one is refused", || node.stat("datastore_shed") > 0);
     reload(&mut node, &["workers: 1", "timeout: 100"]);
     let before = std::time::Instant::now();
