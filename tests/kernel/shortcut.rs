@@ -112,14 +112,16 @@ fn shortcut_buffers_little_for_a_stalled_datastore() {
     let Some((datastore, node)) = node(&["workers: 1", "timeout: 20000"]) else { return };
     let values: Vec<Vec<u8>> = (0..40).map(|number| vec![number; 500_000]).collect();
     let (mut client, mut other) = (node.client(), node.client());
-    let mut writer = client.writer();
+    // The node reads only a few of these values from one client.
+    let mut senders: Vec<_> = values.iter().map(|_| node.client()).collect();
     assert_eq!(client.ask("GET nothing"), Value::Null);
     let before = straight(&node).0;
     datastore.pause();
     for (number, value) in values.iter().enumerate() {
         let key = format!("k{number}");
-        writer.send_cut(&request([&b"SET"[..], key.as_bytes(), value]), &[]).expect("the node reads");
+        senders[number].send(&request([&b"SET"[..], key.as_bytes(), value]));
     }
+    until("the node has these values", || node.stat("client_write_requests") == 40);
     // After them follows a value that is too long for the shortcut.
     let large = vec![b'x'; 8 << 20];
     let mut other_writer = other.writer();
@@ -129,7 +131,9 @@ fn shortcut_buffers_little_for_a_stalled_datastore() {
         let parked = straight(&node).0 - before;
         assert!(parked > SHORTCUT_BYTES_MAX / 2 && parked <= SHORTCUT_BYTES_MAX, "{parked} bytes are parked");
         datastore.resume();
-        (0..40).for_each(|_| assert_eq!(client.reply(), Value::ok()));
+        for sender in &mut senders {
+            assert_eq!(sender.reply(), Value::ok());
+        }
         assert_eq!(other.reply(), Value::ok());
     });
     for (number, value) in values.into_iter().enumerate() {
