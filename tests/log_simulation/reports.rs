@@ -41,11 +41,9 @@ pub fn find_false(run: &Run, lacks_writes: bool) -> Option<String> {
     let has_overflow = run.features.has(Feature::Overflow);
     // A write that no client has seen acknowledged, or that was overwritten later, leaves no trace of its loss.
     let has_had = |fault| run.injected.iter().any(|one| one.fault == fault);
-    // The mixed keys of `clients` have no model that would show a missing write.
-    let has_unchecked_keys = run.clients.is_some();
     let may_be_unseen = losses.has_struck_all_racks()
         || has_overflow && has_had(Fault::Kill)
-        || (has_overflow || has_unchecked_keys || has_had(Fault::ClockJump)) && losses.has_any_since(0);
+        || (has_overflow || has_had(Fault::ClockJump)) && losses.has_any_since(0);
     if reports.has_lost_entries && !lacks_writes && !may_be_unseen {
         return Some("lost entries, although no write is missing".to_owned());
     }

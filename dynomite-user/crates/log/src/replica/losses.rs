@@ -55,6 +55,9 @@ impl Found {
 impl Replica {
     pub(super) fn report_found(&mut self, cx: &mut Context) {
         self.report_unread(cx);
+        if self.phase.is_whole() && !self.dirty.wants_any() && self.applied.includes(self.streams.known()) {
+            self.replay.forget_extensions();
+        }
         let Found { keys_overruled, named, reported, unread } = std::mem::take(&mut self.losses);
         self.losses = Found { reported: reported.min(self.loss(cx).entries), unread, ..Found::default() };
         if keys_overruled == 0 || !Rule::Overruled.holds() {
@@ -140,9 +143,13 @@ impl Replica {
 
     /// No replica has a better value for these keys. A datastore that loads its file drops a key whose old deadline has passed.
     pub(super) fn report_expired(&mut self, keys: &[Bytes], cx: &mut Context) {
-        let is_lost = |key: &&Bytes| self.dirty.extended_to(key) > cx.wall_micros / 1000;
+        let is_lost = |key: &&Bytes| {
+            // The origin of a new extension had the key, so only a concurrent write can have ended it there.
+            let deadline = self.dirty.extended_to(key);
+            deadline > cx.wall_micros / 1000 && self.replay.has_repeated(key, deadline)
+        };
         let lost = keys.iter().filter(is_lost).count() as u64;
-        if lost > 0 && self.replay.has_begun() && !self.eviction.may_have_evicted() {
+        if lost > 0 && !self.eviction.may_have_evicted() {
             self.report_loss(
                 lost,
                 "their keys have expired in every datastore before the log could extend them again",

@@ -3,7 +3,7 @@
 //! Those entries may be as old as the datastore's last save, so many of their deadlines have passed. A key must not expire by such a
 //! deadline if a later entry has found the key with it and has extended it: after a power failure no replica would have the key.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,19 +27,31 @@ type Replacements = HashMap<(Bytes, u64), (Arc<Entry>, usize)>;
 pub struct Replay {
     /// It is built when the first deadline has passed, and dropped behind the entries that the log had then.
     replacements: Option<(Replacements, Vector)>,
-    has_begun: bool,
+    /// The keys and new deadlines of the extensions that the datastore has got again.
+    extensions: HashSet<(Bytes, u64)>,
 }
 
 impl Replay {
-    /// Returns true if the datastore has got entries again on this connection.
-    pub fn has_begun(&self) -> bool {
-        self.has_begun
+    /// Returns true if the datastore has got this extension again.
+    pub fn has_repeated(&self, key: &Bytes, deadline: u64) -> bool {
+        self.extensions.contains(&(key.clone(), deadline))
+    }
+
+    /// Call this when the replay is over, and none of its keys waits for a copy.
+    pub fn forget_extensions(&mut self) {
+        self.extensions = HashSet::new();
     }
 
     /// The datastore gets an entry.
     #[inline]
     pub fn on_entry(&mut self, entry: &Entry, is_new: bool) {
-        self.has_begun |= !is_new;
+        if !is_new {
+            for effect in entry.effects() {
+                if let Some(deadline) = effect.extension() {
+                    self.extensions.insert((Bytes::copy_from_slice(&effect.key), deadline));
+                }
+            }
+        }
         self.replacements.take_if(|(_, logged)| !entry.is_within(logged));
     }
 }
