@@ -146,7 +146,7 @@ impl Replica {
         let is_lost = |key: &&Bytes| {
             // The origin of a new extension had the key, so only a concurrent write can have ended it there.
             let deadline = self.dirty.extended_to(key);
-            deadline > cx.wall_micros / 1000 && self.replay.has_repeated(key, deadline)
+            deadline > cx.wall_micros / 1000 && self.replay.has_missed(key, deadline)
         };
         let lost = keys.iter().filter(is_lost).count() as u64;
         if lost > 0 && !self.eviction.may_have_evicted() {

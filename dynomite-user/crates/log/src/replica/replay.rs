@@ -27,14 +27,21 @@ type Replacements = HashMap<(Bytes, u64), (Arc<Entry>, usize)>;
 pub struct Replay {
     /// It is built when the first deadline has passed, and dropped behind the entries that the log had then.
     replacements: Option<(Replacements, Vector)>,
-    /// The keys and new deadlines of the extensions that the datastore has got again.
+    /// The keys and new deadlines of the extensions that the datastore has got again, unless they found their keys.
     extensions: HashSet<(Bytes, u64)>,
 }
 
 impl Replay {
-    /// Returns true if the datastore has got this extension again.
-    pub fn has_repeated(&self, key: &Bytes, deadline: u64) -> bool {
+    /// Returns true if the datastore has got this extension again, and may have dropped its key before.
+    pub fn has_missed(&self, key: &Bytes, deadline: u64) -> bool {
         self.extensions.contains(&(key.clone(), deadline))
+    }
+
+    /// An extension has found its key alive, so the key is not lost whatever other replicas lack.
+    pub fn on_extended(&mut self, key: &[u8], deadline: u64) {
+        if !self.extensions.is_empty() {
+            self.extensions.remove(&(Bytes::copy_from_slice(key), deadline));
+        }
     }
 
     /// Call this when the replay is over, and none of its keys waits for a copy.

@@ -97,6 +97,9 @@ impl Replica {
         self.dirty.on_probe(key, here == ABSENT, has_kept(here, there, setting));
         if let Some(deadline) = extension {
             let is_alive = here == there && self.phase.is_whole() || here == FAR;
+            if is_alive {
+                self.replay.on_extended(key, deadline);
+            }
             let is_late = !is_alive && may_have_expired(there, cx.wall_micros / 1000);
             self.dirty.on_extension(key, deadline, is_late, &mut cx.out.records);
         }
