@@ -147,6 +147,7 @@ impl<H: Host> Worker<H> {
     /// Writes all queued data, requests first, then replies, and again if lost connections have queued more.
     fn flush(&mut self) {
         loop {
+            self.coordinator.publish_due_messages(self.io.now, &mut self.io);
             while let Some(index) = self.io.dirty_datastores.pop() {
                 let Some(datastore) = self.io.datastores.get_mut(index) else { continue };
                 datastore.dirty = false;
@@ -172,7 +173,8 @@ impl<H: Host> Worker<H> {
             }
             self.submit_calls();
             let io = &self.io;
-            if io.dirty_datastores.is_empty() && io.peers.dirty.is_empty() && io.dirty_clients.is_empty() {
+            let is_written = io.dirty_datastores.is_empty() && io.peers.dirty.is_empty() && io.dirty_clients.is_empty();
+            if is_written && !self.coordinator.has_due_messages() {
                 return;
             }
         }

@@ -5,6 +5,7 @@ use dynomite_protocol::{CommandFamily, Fault, Flags, Protocol, Request, Routing}
 
 use crate::coordinator::clients::{ClientState, client_mut};
 use crate::coordinator::dispatch::logged;
+use crate::coordinator::dispatch::logged::deferred_messages::GroupState;
 use crate::coordinator::{Admission, ClientId, Coordinator, Effects, Requester};
 
 /// With so many requests in progress a link to a peer may soon refuse further ones.
@@ -38,6 +39,7 @@ impl Coordinator {
             && state.reply_queue.is_open()
             && state.at_leader.is_empty()
             && state.begun.is_idle()
+            && state.logged.messages != GroupState::Closed
             && (database.is_first() || self.obstacle(client, database, |_| false).is_none());
         let is_observed = self.caches.is_used()
             || self.control.clients.has_monitors()
@@ -69,6 +71,10 @@ impl Coordinator {
         if state.reply_queue.is_closing() {
             self.stats.bump(Stat::client_dropped_requests);
             return Some(Admission::Accepted);
+        }
+        if state.waits_for_messages(request) {
+            state.phase.await_replies();
+            return Some(Admission::RetryLater);
         }
         state.activity.on_request(request.command.verb, now);
         let requester = state.requester;

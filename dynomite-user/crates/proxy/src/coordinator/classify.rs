@@ -42,6 +42,8 @@ pub(crate) enum Route {
     Replicas,
     /// The log's writer executes the request.
     Logged,
+    /// The message is published when the writer has answered the other requests of its client.
+    DeferredMessage,
     /// The request could overtake earlier ones of its client, so it waits for their replies.
     AfterReplies,
 }

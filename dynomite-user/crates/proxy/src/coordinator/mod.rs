@@ -37,6 +37,7 @@ use clients::request_info::Sampler;
 use clients::{ClientState, client_mut};
 use dispatch::lanes::Lanes;
 use dispatch::led_items::LedItems;
+use dispatch::logged::deferred_messages::MessageGroup;
 pub use effects::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
 use plain::clocks::Clocks;
 use plan::route::RouteSettings;
@@ -111,6 +112,7 @@ pub struct Coordinator {
     monitors: Vec<ClientId>,
     sentinel: clients::sentinel::Listeners,
     lanes: Lanes,
+    message_groups: Vec<MessageGroup>,
     /// Those of the topology, once a request of the log has needed them.
     shards: OnceCell<Shards>,
     /// For so many logs this worker has reported at their end that it has no request there.
@@ -133,6 +135,7 @@ impl Coordinator {
             monitors: Vec::new(),
             sentinel: Default::default(),
             lanes: Lanes::default(),
+            message_groups: Vec::new(),
             shards: OnceCell::new(),
             logs_left: 0,
             control,
@@ -262,6 +265,7 @@ impl Coordinator {
                 return Admission::RetryLater;
             }
             Route::Logged => self.on_logged(client, request, now, effects),
+            Route::DeferredMessage => self.defer_message(client, request),
             Route::Unavailable => _ = self.refuse(client, request, Fault::State.text(), effects),
             Route::Redirect(moved) => self.redirect(client, &moved, effects),
             Route::Datastore => self.ask_datastore(client, request, now, effects),

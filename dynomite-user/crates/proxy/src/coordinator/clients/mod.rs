@@ -192,11 +192,13 @@ impl Coordinator {
         if let Some(pause) = gone.pause {
             self.control.replication.cancel_pause(pause, gone.since);
         }
-        for ticket in gone.reply_queue.abandon() {
+        let unanswered: Vec<_> = gone.reply_queue.abandon().collect();
+        for &ticket in &unanswered {
             if let Some(entry) = self.flight.tickets.get_mut(ticket) {
                 entry.reply_to = ReplyTo::Nobody;
             }
         }
+        self.abandon_messages(client, unanswered);
     }
 
     /// No more requests will follow. Closes the connection when all requests are answered.

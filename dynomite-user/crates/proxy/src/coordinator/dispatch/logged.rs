@@ -5,6 +5,7 @@
 //! writer. A request that must take the other way than its predecessors waits for their replies.
 
 mod barriers;
+pub(crate) mod deferred_messages;
 mod read_window;
 pub(crate) mod scripts;
 mod transactions;
@@ -41,6 +42,7 @@ pub(crate) struct LoggedClient {
     /// Its requests that the writer has not answered.
     pub outstanding: usize,
     pub window: read_window::ReadWindow,
+    pub messages: deferred_messages::GroupState,
     /// The `Coordinator::lanes_of` of those requests.
     lanes: u64,
     /// It waits in the writer, for an element or for replicas.
@@ -160,6 +162,7 @@ impl Coordinator {
         let command = request.command;
         let is_logged = match command.routing {
             Routing::Node | Routing::Operator | Routing::Refused(_) => return None,
+            Routing::AllNodes if state.defers_message(request) => return Some(Route::DeferredMessage),
             // The writer would execute the step at this node's replica, whichever one the cursor names.
             Routing::OwnRack if continues_scan_at_one_replica(state, request) => false,
             Routing::Normal | Routing::OwnRack => {

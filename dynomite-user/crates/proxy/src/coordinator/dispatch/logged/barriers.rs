@@ -28,7 +28,7 @@ impl ClientState {
                 Routing::Normal => {
                     request.command.kind == Kind::Read && self.levels.of(request) == ConsistencyLevel::DcOne
                 }
-                _ => true,
+                _ => !self.defers_message(request),
             }
     }
 }
@@ -52,16 +52,21 @@ impl Coordinator {
 
     /// The client's next request waits until this node's datastore has all that the node has acknowledged, or is not read.
     pub(crate) fn await_own_writes(&mut self, client: ClientId, now: Moment) {
-        let (tokens, timeout) = (self.topology.owned_tokens(true).remove(&PeerId::SELF), self.datastore_timeout());
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         state.phase.await_replies();
-        if !state.reply_queue.is_empty() {
-            return;
+        if state.reply_queue.is_empty() {
+            let reply_to = ReplyTo::Client(state.reply_queue.take_silent(client));
+            self.log_own_barrier(client, reply_to, now);
         }
+    }
+
+    pub(super) fn log_own_barrier(&mut self, client: ClientId, reply_to: ReplyTo, now: Moment) {
+        let (tokens, timeout) = (self.topology.owned_tokens(true).remove(&PeerId::SELF), self.datastore_timeout());
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
         state.logged.is_unapplied = false;
         let run = new_run(client, &tokens.unwrap_or_else(dynomite_ring::TokenSet::all), Level::One, timeout, now);
         let run = as_barrier(run, Barrier { peer: PeerId::SELF, is_patient: false });
-        let (id, reply_to) = (state.session.id(), ReplyTo::Client(state.reply_queue.take_silent(client)));
+        let id = state.session.id();
         self.submit(Prepared { id, run }, (reply_to, Work::Logged, ReplyTransform::AsIs), now);
     }
 }

@@ -49,6 +49,7 @@ impl Coordinator {
         transaction::each(&frames, |request| {
             // The messages of a call reach other shards together, and a pop must leave an earlier push to its waiter.
             is_alone |= transaction::is_message(request)
+                && (self.shards().count() > 1 || self.control.fence.has_transfer())
                 || request.command.has(Flags::CHANGES_FUNCTIONS)
                 || self.pops_waited_key(request);
             has_writes |= request.command.kind == Kind::Write;
