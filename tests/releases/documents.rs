@@ -4,7 +4,7 @@ use dynomite_tests::address::PEER_PORT;
 use dynomite_tests::cluster::{Member, Placement, places, settings};
 use dynomite_tests::need::skip;
 use dynomite_tests::resp::request;
-use dynomite_tests::{Datastore, Kind, Lan, Node, NodeOptions, Shape, Value, until};
+use dynomite_tests::{Cluster, Datastore, Kind, Lan, Node, NodeOptions, Shape, Value, until};
 
 use super::facts::Facts;
 use super::probes::portable;
@@ -28,11 +28,18 @@ impl Scene {
             let settings = portable(settings(&shape, place, &places, Some(&datastore)), "mode: off");
             Some(Member { place: place.clone(), node: Node::start_unchecked(settings), datastore: Some(datastore) })
         };
-        let mut members: Vec<Member> = places.iter().map(start).collect::<Option<_>>()?;
+        let members: Vec<Member> = places.iter().map(start).collect::<Option<_>>()?;
         for Member { node, .. } in &members {
             until("a node reaches the others", || node.try_stat("peers_up") == Some(2));
             until("a node is read", || node.get("/state/get_state") == "State: NORMAL\n");
         }
+        let cluster = Cluster { shape, members };
+        if is_new {
+            // The first election and the newest version need every member.
+            until("the first node leads", || cluster.until_led() == 0);
+            cluster.until_settled();
+        }
+        let mut members = cluster.members;
         members[2].node.kill();
         let node = &members[0].node;
         until("a peer is down", || node.stat("peers_up") == 1);

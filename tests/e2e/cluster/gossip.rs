@@ -42,6 +42,12 @@ fn nodes_with_one_seed_each_find_each_other_and_follow_a_replaced_one() {
     until("all know all", || nodes.iter().all(|node| seen(node) == (6, 5)));
     println!("all know all {:?} after the last start", started.elapsed());
 
+    // A node refuses to forward the writes of another datacenter until it knows the ring, which is after its links are up.
+    // An embedded datastore never gets a write that it has missed.
+    for node in &nodes {
+        node.until_ready();
+    }
+
     // They agree about the ring.
     let mut client = nodes[2].client();
     assert_eq!(client.ask("SET k v"), Value::ok());
