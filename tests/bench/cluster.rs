@@ -1,8 +1,9 @@
 //! `bench cluster`: the cost of replicating and forwarding requests. Compares our nodes with C Dynomite nodes in the
 //! same positions, in front of the same datastores.
 
+mod against_c;
 mod init;
-mod quorum;
+pub mod quorum;
 mod traffic;
 
 use anyhow::{Context as _, Result, bail};
@@ -28,6 +29,8 @@ pub enum Part {
     Quorum,
     /// The round trips and the bytes between the hosts of the same clusters
     Traffic,
+    /// The same cluster in proportion to C Dynomite, with the targets; it needs --c-dynomite
+    AgainstC,
     Forwarded,
     Clients,
     Racks,
@@ -43,6 +46,7 @@ pub fn run(args: &Args) -> Result<()> {
     parts.iter().try_for_each(|part| match part {
         Part::Quorum => quorum::run(args),
         Part::Traffic => traffic::run(args),
+        Part::AgainstC => against_c::run(args),
         Part::Forwarded => forwarded(args),
         Part::Clients => cluster_clients(args),
         Part::Racks => replicated(args, "Three racks", &Shape::redis(1, 3, 1)),

@@ -21,6 +21,7 @@ mod memcached;
 mod network;
 mod node;
 mod outage;
+mod overload;
 mod places;
 mod proxies;
 mod report;
@@ -82,6 +83,9 @@ pub struct Args {
     /// [default: 100000]
     #[arg(long)]
     keys: Option<NonZeroUsize>,
+    /// For `overload`: multiply the sizes of the loads by this [default: 1, with --quick 0.1]
+    #[arg(long, value_parser = scale)]
+    scale: Option<f64>,
     /// For `absence`: cut this part off while clients write on both sides, instead of killing a node
     #[arg(long, value_enum)]
     cut: Option<absence::cut::Cut>,
@@ -101,6 +105,10 @@ pub struct Args {
 
 fn seconds(text: &str) -> Result<f64, &'static str> {
     text.parse().ok().filter(|seconds| (0.001..=86_400.0).contains(seconds)).ok_or("it must be from 0.001 to 86400")
+}
+
+fn scale(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|scale| (0.01..=10.0).contains(scale)).ok_or("it must be from 0.01 to 10")
 }
 
 fn program(text: &str) -> Result<PathBuf, &'static str> {
@@ -137,6 +145,8 @@ enum Benchmark {
     Instructions,
     /// Three racks with the log, beside their alternatives; --part has other clusters
     Cluster,
+    /// More load than three racks can take, beside a lone Redis: errors, good replies and memory
+    Overload,
     /// Three racks of memcached with the log and with plain replication; memtier_benchmark must be on PATH
     Memcached,
     /// The jobs of BullMQ in three racks, with the log and without it
@@ -177,6 +187,7 @@ fn main() -> Result<()> {
     let args = Args::parse();
     ensure!(args.part.is_empty() || matches!(args.what, Benchmark::Cluster), "only `cluster` takes --part");
     ensure!(args.cut.is_none() || matches!(args.what, Benchmark::Absence), "only `absence` takes --cut");
+    ensure!(args.scale.is_none() || matches!(args.what, Benchmark::Overload), "only `overload` takes --scale");
     let takes_keys = args.cut.is_some() || matches!(args.what, Benchmark::Backup | Benchmark::Rebuild);
     ensure!(args.keys.is_none() || takes_keys, "only `backup`, `rebuild` and `absence --cut` take --keys");
     let takes_release = matches!(args.what, Benchmark::Bullmq | Benchmark::Cluster);
@@ -186,6 +197,7 @@ fn main() -> Result<()> {
         Benchmark::Proxies => proxies::run(&args),
         Benchmark::Instructions => instructions::run(&args),
         Benchmark::Cluster => cluster::run(&args),
+        Benchmark::Overload => overload::run(&args),
         Benchmark::Memcached => memcached::run(&args),
         Benchmark::Bullmq => bullmq::run(&args),
         Benchmark::Kernel => kernel::run(&args),

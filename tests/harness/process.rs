@@ -82,9 +82,18 @@ impl Process {
 
     /// Returns the resident memory in bytes.
     pub fn rss(&self) -> usize {
+        self.memory("VmRSS:")
+    }
+
+    /// Returns the most resident memory that it has had so far.
+    pub fn peak_rss(&self) -> usize {
+        self.memory("VmHWM:")
+    }
+
+    fn memory(&self, field: &str) -> usize {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("the process runs");
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("every process has VmRSS");
-        line.trim().trim_end_matches("kB").trim().parse::<usize>().expect("VmRSS is a number") * 1024
+        let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("every process has the field");
+        line.trim().trim_end_matches("kB").trim().parse::<usize>().expect("it is a number") * 1024
     }
 
     /// Returns the number of open file descriptors.

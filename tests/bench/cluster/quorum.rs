@@ -2,6 +2,7 @@
 //! worker, and the client asks a follower.
 
 use std::net::SocketAddr;
+use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use dynomite_tests::cluster::Shape;
@@ -15,10 +16,10 @@ use crate::report::Unit;
 use crate::suite::{self, Task};
 use crate::{Args, machine};
 
-const LOG: &str = "the log";
+pub const LOG: &str = "the log";
 pub const FOLLOWER: usize = 2;
 pub const DC_ONE_READS: &str = "read_consistency_by_prefix: ['key:=dc_one']";
-const LARGE_BYTES: usize = 100_000;
+pub const LARGE_BYTES: usize = 100_000;
 
 /// Starts a Redis with two replicas. `route` returns the address at which they reach it.
 pub fn with_replicas(route: impl FnOnce(SocketAddr) -> Result<SocketAddr>) -> Result<(Server, Vec<Datastore>)> {
@@ -88,6 +89,21 @@ pub fn run(args: &Args) -> Result<()> {
     suite::run(args, "Three racks, dc_quorum, a client at a follower", &places, tasks)
 }
 
+/// Starts three racks with the options of `init` and these further lines. The first node leads.
+pub fn start_from_init(args: &Args, directory: &Path, lines: &[&str]) -> Result<(Vec<Node>, Vec<Datastore>)> {
+    let mut shape = Shape { lines: init::options(args, directory)?, ..Shape::redis(1, 3, 1) };
+    for line in lines {
+        let option = line.split(':').next().unwrap_or_default();
+        if !args.conf.iter().any(|given| given.starts_with(option)) {
+            shape = shape.line(line);
+        }
+    }
+    let datastores = datastores(3).context("redis-server is needed")?;
+    let nodes = start_nodes(&shape, &datastores, |_, settings| with_one_worker(args, settings));
+    until_first_leads(&nodes);
+    Ok((nodes, datastores))
+}
+
 /// Waits for the leader and for the newest version of the messages, if the nodes have the log.
 pub fn until_first_leads(nodes: &[Node]) {
     if nodes[0].settings.lines.iter().any(|line| line == "replication: log") {
@@ -122,7 +138,7 @@ fn with_one_worker(args: &Args, settings: NodeOptions) -> NodeOptions {
 }
 
 /// Measures the processor time of the leader's writer, or of its Redis.
-fn thread_time(load: Load, process: i32, is_writer: bool) -> Task {
+pub fn thread_time(load: Load, process: i32, is_writer: bool) -> Task {
     let (part, thread) = if is_writer { ("writer", "log") } else { ("Redis", "redis-server") };
     Task::new(
         format!("{}, CPU of the leader's {part} per request", load.name()),

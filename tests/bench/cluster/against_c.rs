@@ -1,0 +1,75 @@
+//! Three racks with the options of `init` in proportion to C Dynomite, at `dc_quorum` and with a client at a follower.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use dynomite_tests::cluster::Shape;
+use dynomite_tests::{Datastore, Kind, Node};
+
+use super::quorum::{FOLLOWER, LARGE_BYTES, LOG, start_from_init, thread_time};
+use super::{server_at, start_nodes};
+use crate::load::{Load, Verb};
+use crate::network::at_quorum;
+use crate::places::{Server, absolute};
+use crate::report::Unit;
+use crate::suite::{self, Claims, Task};
+use crate::{Args, machine};
+
+const IDLE: Duration = Duration::from_secs(10);
+
+fn start_c(
+    args: &Args,
+    name: &'static str,
+    options: &[&str],
+    rest: &mut Vec<Node>,
+) -> Result<(Server, Vec<Datastore>)> {
+    let program = absolute(args.c_dynomite.as_deref().context("this part needs --c-dynomite")?);
+    let datastores: Option<Vec<_>> = (0..3).map(|_| Datastore::start_with(Kind::Redis, options)).collect();
+    let datastores = datastores.context("redis-server is needed")?;
+    let nodes =
+        start_nodes(&at_quorum(Shape::redis(1, 3, 1)), &datastores, |_, settings| settings.of_c(program.clone()));
+    Ok((server_at(name, (nodes, FOLLOWER), &datastores, rest), datastores))
+}
+
+fn with_target(load: Load, ratio: f64) -> Task {
+    Task::Throughput(load, Claims { server: 1, rate_min: Some(ratio), cpu_max: None })
+}
+
+fn memory_after(idle: Duration) -> Task {
+    let measure = move |place: &Server, _| {
+        if place.name == LOG {
+            std::thread::sleep(idle);
+        }
+        let nodes = place.processes().into_iter().filter(|pid| !machine::is_datastore(*pid));
+        Ok(Some(nodes.map(machine::resident_bytes).sum::<Result<u64>>()? as f64))
+    };
+    Task::new(format!("memory of all nodes {} s after the loads", idle.as_secs()), Unit::Bytes, measure).once()
+}
+
+pub fn run(args: &Args) -> Result<()> {
+    let (directory, mut rest) = (tempfile::tempdir()?, Vec::new());
+    let (of_c, _datastores_of_c) = start_c(args, "C Dynomite", &[], &mut rest)?;
+    let (nodes, datastores) = start_from_init(args, directory.path(), &["workers: 1"])?;
+    let (writer, redis) = (nodes[0].process().pid(), datastores[0].process().pid());
+    let places = [of_c, server_at(LOG, (nodes, FOLLOWER), &datastores, &mut rest)];
+    let load = |verb, connections| Load::new(verb, 100, connections, 1);
+    for place in &places {
+        load(Verb::Get, 1).fill(place.address)?;
+    }
+    let targets = [(Verb::Get, 1, 1.3), (Verb::Set, 1, 1.15), (Verb::Get, 50, 1.7), (Verb::Set, 50, 1.3)];
+    let mut tasks = Vec::from(targets.map(|(verb, connections, ratio)| with_target(load(verb, connections), ratio)));
+    for verb in [Verb::Get, Verb::Set] {
+        tasks.extend([thread_time(load(verb, 50), writer, true), thread_time(load(verb, 50), redis, false)]);
+    }
+    suite::run(args, "The log against C Dynomite", &places, tasks)?;
+
+    // The log writes each value to a file in each rack, and so does an AOF.
+    let (with_aof, _datastores_with_aof) = start_c(args, "C Dynomite with AOF", &["--appendonly", "yes"], &mut rest)?;
+    let [_, ours] = places;
+    let tasks = vec![
+        with_target(Load::new(Verb::Set, LARGE_BYTES, 4, 1), 0.9),
+        memory_after(Duration::ZERO),
+        memory_after(IDLE),
+    ];
+    suite::run(args, "The log against C Dynomite over Redis with AOF", &[with_aof, ours], tasks)
+}
