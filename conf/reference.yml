@@ -200,7 +200,7 @@ dyn_o_mite:
   replication: auto
 
   # The memory of the log, for the entries that other replicas lack and for their keys. On disk this size must
-  # hold the writes between two RDB saves of the datastore.
+  # hold the writes between two RDB saves of the datastore. Unset: at most a quarter of memory_bytes_max.
   # Bytes, 1048576 to 1099511627776. Live
   # log_bytes_max: 268435456
 
@@ -427,6 +427,11 @@ dyn_o_mite:
 
   # --- Limits
 
+  # The memory for requests, replies, links and the log. Clients with large requests wait for their share. Unset:
+  # the limit of the node's cgroup, or else the memory of the host.
+  # Bytes, 67108864 to 1125899906842624. Live
+  # memory_bytes_max: 1073741824
+
   # Clients connected at one time; more are closed at once. 0: no limit but that of open files, of which some
   # are kept for others.
   # 0 to 2147483647. Live
@@ -441,9 +446,10 @@ dyn_o_mite:
   # 1 to 2147483647. Live
   client_outstanding_max: 20000
 
-  # Bytes of replies that one client may leave unread before it is closed.
+  # Bytes of replies that one client may leave unread before it is closed. Unset: at most half of
+  # memory_bytes_max.
   # Bytes, 65536 to 1099511627776. Live
-  client_output_bytes_max: 1073741824
+  # client_output_bytes_max: 1073741824
 
   # Bytes that a subscriber may leave unread before it is closed. Other replies have client_output_bytes_max.
   # Bytes, 65536 to 1099511627776. Live
@@ -457,25 +463,27 @@ dyn_o_mite:
   # Bytes, 0 to 1099511627776
   large_request_bytes: 1048576
 
-  # The largest request of a client or a peer.
+  # The largest request of a client or a peer. Unset: at most an eighth of memory_bytes_max.
   # Bytes, 1024 to 1099511627776. Live
-  request_bytes_max: 1073741824
+  # request_bytes_max: 1073741824
 
   # Arguments of one request, its name among them.
   # 16 to 2147483647. Live
   request_arguments_max: 1048576
 
-  # The largest reply of the datastore or a peer.
+  # The largest reply of the datastore or a peer. Unset: at most an eighth of memory_bytes_max.
   # Bytes, 1024 to 1099511627776. Live
-  reply_bytes_max: 1073741824
+  # reply_bytes_max: 1073741824
 
-  # Bytes of requests that may wait for one connection to the datastore; more are refused.
+  # Bytes of requests that may wait for one connection to the datastore; more are refused. Unset: at most a
+  # quarter of memory_bytes_max.
   # Bytes, 65536 to 1099511627776. Live
-  datastore_queue_bytes_max: 1073741824
+  # datastore_queue_bytes_max: 1073741824
 
-  # Bytes of requests that may wait for one connection to a peer; more are refused.
+  # Bytes of requests that may wait for one connection to a peer; more are refused. Unset: at most a quarter
+  # of memory_bytes_max.
   # Bytes, 65536 to 1099511627776
-  peer_queue_bytes_max: 1073741824
+  # peer_queue_bytes_max: 1073741824
 
   # Requests in the whole node that are not yet answered; more are refused.
   # 100000 to 1000000. Live

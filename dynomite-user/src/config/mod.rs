@@ -5,6 +5,7 @@
 //! `settings` (what is in use, and what a reload changes).
 
 pub mod advertise;
+mod budget;
 mod check;
 mod encryption;
 pub mod lookup;
@@ -151,7 +152,8 @@ pub struct Config {
     /// Zero: no limit.
     pub first_request_timeout: Duration,
     pub client_outstanding_max: usize,
-    pub client_output_bytes_max: usize,
+    pub memory_bytes_max: Option<usize>,
+    pub client_output_bytes_max: Option<usize>,
     pub subscriber_output_bytes_max: usize,
     /// Zero: none is slow.
     pub slow_request_time: Duration,
@@ -159,11 +161,11 @@ pub struct Config {
     pub large_request_bytes: u64,
     pub trace_endpoint: Option<HttpUrl>,
     pub trace_one_in: u64,
-    pub request_bytes_max: usize,
+    pub request_bytes_max: Option<usize>,
     pub request_arguments_max: u32,
-    pub reply_bytes_max: usize,
-    pub datastore_queue_bytes_max: usize,
-    pub peer_queue_bytes_max: usize,
+    pub reply_bytes_max: Option<usize>,
+    pub datastore_queue_bytes_max: Option<usize>,
+    pub peer_queue_bytes_max: Option<usize>,
     pub max_msgs: usize,
     pub mbuf_size: usize,
 
@@ -333,17 +335,18 @@ impl Config {
             client_connections: 0,
             first_request_timeout: Duration::ZERO,
             client_outstanding_max: 0,
-            client_output_bytes_max: 0,
+            memory_bytes_max: None,
+            client_output_bytes_max: None,
             subscriber_output_bytes_max: 0,
             slow_request_time: Duration::ZERO,
             large_request_bytes: 0,
             trace_endpoint: None,
             trace_one_in: 0,
-            request_bytes_max: 0,
+            request_bytes_max: None,
             request_arguments_max: 0,
-            reply_bytes_max: 0,
-            datastore_queue_bytes_max: 0,
-            peer_queue_bytes_max: 0,
+            reply_bytes_max: None,
+            datastore_queue_bytes_max: None,
+            peer_queue_bytes_max: None,
             max_msgs: 0,
             mbuf_size: 0,
             log_format: LogFormat::Text,

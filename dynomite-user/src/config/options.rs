@@ -170,7 +170,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 |config, value| config.replication = choose(value.text(), Replication::parse, Replication::NAMES)?;
             "log_bytes_max" Bytes(1 << 20, 1 << 40), Usually("268435456"), live log_bytes_max,
                 "The memory of the log, for the entries that other replicas lack and for their keys. On disk this size must \
-                hold the writes between two RDB saves of the datastore.",
+                hold the writes between two RDB saves of the datastore. Unset: at most a quarter of memory_bytes_max.",
                 |config, value| config.log_bytes_max = Some(value.number());
             "log_disk_bytes_max" Bytes(1 << 20, 1 << 50), Absent("8589934592"), live log_disk_bytes_max,
                 "The size up to which the log's files keep entries for an absent replica. Unset: log_bytes_max if that is \
@@ -366,6 +366,10 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
     (
         "Limits",
         rows! {
+            "memory_bytes_max" Bytes(64 << 20, 1 << 50), Absent("1073741824"), live memory_bytes_max,
+                "The memory for requests, replies, links and the log. Clients with large requests wait for their share. \
+                Unset: the limit of the node's cgroup, or else the memory of the host.",
+                |config, value| config.memory_bytes_max = Some(value.number());
             "client_connections" Count(0, MAX), Is("0"), live client_connections,
                 "Clients connected at one time; more are closed at once. 0: no limit but that of open files, of which some are kept for others.",
                 |config, value| config.client_connections = value.number();
@@ -375,9 +379,9 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "client_outstanding_max" Count(1, MAX), Is("20000"), live client_outstanding_max,
                 "Requests of one client that are not yet answered; it is not read from until some are.",
                 |config, value| config.client_outstanding_max = value.number();
-            "client_output_bytes_max" Bytes(65_536, 1 << 40), Is("1073741824"), live client_output_bytes_max,
-                "Bytes of replies that one client may leave unread before it is closed.",
-                |config, value| config.client_output_bytes_max = value.number();
+            "client_output_bytes_max" Bytes(65_536, 1 << 40), Usually("1073741824"), live client_output_bytes_max,
+                "Bytes of replies that one client may leave unread before it is closed. Unset: at most half of memory_bytes_max.",
+                |config, value| config.client_output_bytes_max = Some(value.number());
             "subscriber_output_bytes_max" Bytes(65_536, 1 << 40), Is("33554432"), live subscriber_output_bytes_max,
                 "Bytes that a subscriber may leave unread before it is closed. Other replies have client_output_bytes_max.",
                 |config, value| config.subscriber_output_bytes_max = value.number();
@@ -387,21 +391,21 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "large_request_bytes" Bytes(0, 1 << 40), Is("1048576"),
                 "Requests and replies of this size are in the slow log. 0: none.",
                 |config, value| config.large_request_bytes = value.number();
-            "request_bytes_max" Bytes(1024, 1 << 40), Is("1073741824"), live request_bytes_max,
-                "The largest request of a client or a peer.",
-                |config, value| config.request_bytes_max = value.number();
+            "request_bytes_max" Bytes(1024, 1 << 40), Usually("1073741824"), live request_bytes_max,
+                "The largest request of a client or a peer. Unset: at most an eighth of memory_bytes_max.",
+                |config, value| config.request_bytes_max = Some(value.number());
             "request_arguments_max" Count(16, MAX), Is("1048576"), live request_arguments_max,
                 "Arguments of one request, its name among them.",
                 |config, value| config.request_arguments_max = value.number();
-            "reply_bytes_max" Bytes(1024, 1 << 40), Is("1073741824"), live reply_bytes_max,
-                "The largest reply of the datastore or a peer.",
-                |config, value| config.reply_bytes_max = value.number();
-            "datastore_queue_bytes_max" Bytes(65_536, 1 << 40), Is("1073741824"), live datastore_queue_bytes_max,
-                "Bytes of requests that may wait for one connection to the datastore; more are refused.",
-                |config, value| config.datastore_queue_bytes_max = value.number();
-            "peer_queue_bytes_max" Bytes(65_536, 1 << 40), Is("1073741824"),
-                "Bytes of requests that may wait for one connection to a peer; more are refused.",
-                |config, value| config.peer_queue_bytes_max = value.number();
+            "reply_bytes_max" Bytes(1024, 1 << 40), Usually("1073741824"), live reply_bytes_max,
+                "The largest reply of the datastore or a peer. Unset: at most an eighth of memory_bytes_max.",
+                |config, value| config.reply_bytes_max = Some(value.number());
+            "datastore_queue_bytes_max" Bytes(65_536, 1 << 40), Usually("1073741824"), live datastore_queue_bytes_max,
+                "Bytes of requests that may wait for one connection to the datastore; more are refused. Unset: at most a quarter of memory_bytes_max.",
+                |config, value| config.datastore_queue_bytes_max = Some(value.number());
+            "peer_queue_bytes_max" Bytes(65_536, 1 << 40), Usually("1073741824"),
+                "Bytes of requests that may wait for one connection to a peer; more are refused. Unset: at most a quarter of memory_bytes_max.",
+                |config, value| config.peer_queue_bytes_max = Some(value.number());
             "max_msgs" Count(100_000, 1_000_000), Is("200000"), live max_msgs,
                 "Requests in the whole node that are not yet answered; more are refused.",
                 |config, value| config.max_msgs = value.number();

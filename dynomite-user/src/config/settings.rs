@@ -71,7 +71,10 @@ impl LoadedConfig {
             let value = match name {
                 "requirepass" => self.config.requirepass.clone().unwrap_or(value),
                 "admin_token" => self.config.admin_token.clone().unwrap_or(value),
-                _ => value,
+                _ => match self.config.derived_default(name) {
+                    Some(bytes) if matches!(origin, SettingOrigin::Default) => bytes.to_string(),
+                    _ => value,
+                },
             };
             let is_secret = matches!(row.kind, OptionKind::Secret);
             settings.push(Setting::new(name, value, origin, is_secret, row.live.is_some()));
@@ -117,6 +120,8 @@ impl Config {
             ValueError::Whole(why) => why,
         };
         let default = if let Unset::Is(text) | Unset::Usually(text) = row.unset { text } else { "" };
+        let derived = self.derived_default(name).map(|bytes| bytes.to_string());
+        let default = derived.as_deref().unwrap_or(default);
         let (value, text) = match row.kind.read(row.name, text).map_err(refused)? {
             Some(value) => (value, text),
             None => (row.kind.read(row.name, default).ok().flatten().ok_or("0 has no meaning here")?, default),

@@ -54,9 +54,6 @@ fn the_defaults_are_the_documented_ones() {
     assert_eq!((config.protocol, config.requirepass), (Protocol::Resp, None));
     assert_eq!((config.environment, config.seed_provider), (Platform::Aws, SeedProvider::Simple));
     assert_eq!((config.read_consistency, config.write_consistency), (ConsistencyLevel::DcOne, ConsistencyLevel::DcOne));
-    let largest = 512 << 20;
-    assert!(config.request_bytes_max > largest && config.reply_bytes_max > largest);
-    assert!(config.client_output_bytes_max > largest && config.datastore_queue_bytes_max > largest);
     assert_eq!(config.kernel, KernelOptions { flows_max: 1024, busy_clients_max: 8, ..KernelOptions::default() });
 }
 
@@ -512,6 +509,20 @@ fn numbers_may_have_units() {
     refused("timeout: 2kb", &["line 6: directive \"timeout\" is not a number with one of the units ms, s, m, h, d"]);
     refused("hot_keys: {memory: mb}", &["line 6: directive \"memory\" is not a number"]);
     refused("hot_keys: {memory: 99999999999gb}", &["line 6: directive \"memory\" must be from 65536 to 1099511627776"]);
+}
+
+#[test]
+fn limits_follow_from_the_memory_budget_unless_they_are_set() {
+    let megabytes = |lines| {
+        let (config, names) =
+            (config(lines), ["request", "reply", "client_output", "datastore_queue", "peer_queue", "log"]);
+        names.map(|name| config.limit(&format!("{name}_bytes_max"), None) >> 20)
+    };
+    assert_eq!(megabytes("memory_bytes_max: 512mb"), [64, 64, 256, 128, 128, 128]);
+    // These limits exceed the largest value of Redis.
+    assert_eq!(megabytes("memory_bytes_max: 64gb"), [1024, 1024, 1024, 1024, 1024, 256]);
+    let config = config("memory_bytes_max: 512mb\nrequest_bytes_max: 1gb");
+    assert_eq!(config.limit("request_bytes_max", config.request_bytes_max), 1 << 30);
 }
 
 /// `put` must accept the default and the example of each row, and both ends of each range.

@@ -69,7 +69,7 @@ pub fn has_note(config: &Config, note: Note) -> bool {
 
 fn limits(config: &Config) -> Limits {
     const DISK_BYTES_MAX: u64 = 8 << 30;
-    let memory = config.log_bytes_max.unwrap_or(Settings::default().limits.memory);
+    let memory = config.limit("log_bytes_max", config.log_bytes_max);
     let disk = config.log_disk_bytes_max.or(config.log_bytes_max.map(|bytes| bytes as u64)).unwrap_or(DISK_BYTES_MAX);
     match state_file::path(config, "log") {
         // The files have all that the memory has.

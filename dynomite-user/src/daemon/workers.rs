@@ -15,6 +15,7 @@ use dynomite_protocol::peer::encryption;
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::repair::Script;
 use dynomite_protocol::{Limits, Protocol};
+use dynomite_proxy::connection::budget::Shares;
 use dynomite_proxy::connection::descriptors::{Descriptors, ReservedDescriptors};
 use dynomite_proxy::connection::{lifecycle, peer, perform};
 use dynomite_proxy::coordinator;
@@ -334,6 +335,7 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
         Protocol::Resp if config.read_repairs_enabled => Script::ALL.map(Script::load).to_vec(),
         _ => Vec::new(),
     };
+    let request_bytes_max = config.limit("request_bytes_max", config.request_bytes_max);
     event_loop::WorkerSettings {
         protocol: config.protocol,
         io: perform::IoSettings {
@@ -352,9 +354,10 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
             greeting: greeting(config),
             offers,
             private_max: PRIVATE_MAX,
-            client_output_max: config.client_output_bytes_max,
+            client_output_max: config.limit("client_output_bytes_max", config.client_output_bytes_max),
             subscriber_output_max: config.subscriber_output_bytes_max,
-            datastore_queue_max: config.datastore_queue_bytes_max,
+            datastore_queue_max: config.limit("datastore_queue_bytes_max", config.datastore_queue_bytes_max),
+            shares: Shares::of(config.memory_budget(), request_bytes_max),
             peers: peer::PeerSettings {
                 dials: admin_operation == 0,
                 near_connections: config.local_peer_connections,
@@ -366,7 +369,7 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
                     retry_ejected: PEER_RETRY_MAX,
                     connect_timeout: config.timeout.max(PEER_CONNECT_TIMEOUT),
                 },
-                queue_max: config.peer_queue_bytes_max,
+                queue_max: config.limit("peer_queue_bytes_max", config.peer_queue_bytes_max),
                 far_messages_per_second: config.conn_msg_rate,
                 timeout: config.timeout,
                 tls: certificates.peers.clone(),
@@ -393,12 +396,8 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
                 allows_dangerous_commands: config.allow_dangerous_commands,
             },
         },
-        limits: Limits {
-            request_bytes_max: config.request_bytes_max,
-            arguments_max: config.request_arguments_max,
-            ..Limits::default()
-        },
-        reply_bytes_max: config.reply_bytes_max,
+        limits: Limits { request_bytes_max, arguments_max: config.request_arguments_max, ..Limits::default() },
+        reply_bytes_max: config.limit("reply_bytes_max", config.reply_bytes_max),
         clients_max: config.client_connections,
         first_request_timeout: config.first_request_timeout,
         client_outstanding_max: config.client_outstanding_max,

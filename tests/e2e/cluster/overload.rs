@@ -1,5 +1,7 @@
 //! More load than a cluster can take slows its clients down, and fails no request.
 
+mod memory;
+
 use std::thread;
 
 use dynomite_tests::resp::{request, words};
@@ -15,10 +17,8 @@ fn three_racks(shape: Shape) -> Option<(Cluster, usize)> {
 }
 
 /// Returns the most memory that a node has had so far.
-fn peak_megabytes(node: &Node) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", node.processes()[0])).unwrap();
-    let kilobytes = status.split_once("VmHWM:").unwrap().1.split_whitespace().next().unwrap();
-    kilobytes.parse::<u64>().unwrap() >> 10
+fn peak_megabytes(node: &Node) -> usize {
+    node.process().peak_rss() >> 20
 }
 
 #[test]
@@ -106,4 +106,70 @@ fn pipelined_transactions_share_their_quorum_rounds() {
     let node = &cluster.members[follower].node;
     until("the calls are counted", || node.stat("calls_forwarded") > 0);
     assert!(node.stat("calls_forwarded") < 300, "{} calls", node.stat("calls_forwarded"));
+}
+
+#[test]
+fn pipelined_messages_follow_their_writes_and_take_no_quorum_round_each() {
+    const COUNT: i64 = 1000;
+    for nodes in [1, 2] {
+        let Some(cluster) = Cluster::start(at_quorum(Shape::log(1, 3, nodes))) else { return };
+        let at = cluster.owners("hits")[2];
+        let (mut client, mut datastore) = (cluster.client(at), cluster.datastores().swap_remove(at));
+        let mut subscribers = [at, 0].map(|member| cluster.client(member));
+        for subscriber in &mut subscribers {
+            subscriber.ask("SUBSCRIBE news");
+        }
+        let pairs =
+            (1..=COUNT).flat_map(|count| [words("INCR hits"), words(&format!("PUBLISH news {count}"))].concat());
+        // The blocked client must not keep its last messages back.
+        client.send(&pairs.chain(words("BLPOP answer 0")).collect::<Vec<_>>());
+        for count in 1..=COUNT {
+            for subscriber in &mut subscribers {
+                assert_eq!(subscriber.reply().elements()[2].text(), count.to_string());
+            }
+            let hits: i64 = datastore.ask("GET hits").text().parse().unwrap();
+            assert!(hits >= count, "message {count} has overtaken its write");
+            assert_eq!([client.reply(), client.reply()], [Value::Integer(count), Value::Integer(1)]);
+        }
+        let batches = datastore.ask("INFO commandstats").text();
+        let batches: i64 =
+            batches.split_once("cmdstat_exec:calls=").unwrap().1.split(',').next().unwrap().parse().unwrap();
+        assert!(batches < COUNT / 2, "{batches} batches");
+    }
+}
+
+#[test]
+fn pipelined_transactions_publish_each_message_once() {
+    const COUNT: usize = 1000;
+    let Some((cluster, follower)) = three_racks(Shape::log(1, 3, 1)) else { return };
+    let (mut client, mut subscriber) = (cluster.client(follower), cluster.client(follower));
+    subscriber.ask("SUBSCRIBE news");
+    let transaction = |count| ["MULTI", "INCR hits", &format!("PUBLISH news {count}"), "EXEC"].map(words).concat();
+    client.send(&(0..COUNT).flat_map(transaction).collect::<Vec<_>>());
+    for count in 0..COUNT {
+        assert_eq!(subscriber.reply().elements()[2].text(), count.to_string());
+    }
+    let node = &cluster.members[follower].node;
+    until("the calls are counted", || node.stat("calls_forwarded") > 0);
+    assert!(node.stat("calls_forwarded") < 100, "{} calls", node.stat("calls_forwarded"));
+}
+
+#[test]
+fn a_message_that_waits_for_a_write_outlives_its_client() {
+    let Some((cluster, follower)) = three_racks(Shape::log(1, 3, 1)) else { return };
+    let node = &cluster.members[follower].node;
+    let (mut client, mut subscriber) = (node.client(), node.client());
+    subscriber.ask("SUBSCRIBE news");
+    let others = [1, 2].map(|step| cluster.members[(follower + step) % 3].node.process());
+    for other in others {
+        other.pause();
+    }
+    client.send(&["PING", "INCR hits", "PUBLISH news last"].map(words).concat());
+    client.reply();
+    client.reset();
+    until("the client is gone", || node.stat("client_connections") == 1);
+    for other in others {
+        other.resume();
+    }
+    assert_eq!(subscriber.reply().elements()[2].text(), "last");
 }

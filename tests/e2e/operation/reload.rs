@@ -57,12 +57,13 @@ const CASES: &[Case] = &[
 ];
 
 /// These are tested below, with a datastore that does not answer, with a node that ends, or with a cluster.
-const OTHERS: [&str; 13] = [
+const OTHERS: [&str; 14] = [
     "log_bytes_max",
     "log_disk_bytes_max",
     "timeout",
     "drain_seconds",
     "handover_seconds",
+    "memory_bytes_max",
     "client_outstanding_max",
     "client_output_bytes_max",
     "subscriber_output_bytes_max",

@@ -1,6 +1,7 @@
 //! The values and services that every other crate uses: time, addresses, the log, counters, text files, and an HTTP client.
 
 pub mod address;
+pub mod heap;
 pub mod http;
 mod lock;
 pub mod log;

@@ -329,6 +329,31 @@ fn check(result: libc::c_int) -> io::Result<()> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
+/// The controls of glibc's allocator.
+#[cfg(target_env = "gnu")]
+pub mod allocator {
+    /// A block of this size gets a mapping of its own, which ends when the block is freed.
+    pub fn set_mmap_threshold(bytes: usize) {
+        set(libc::M_MMAP_THRESHOLD, bytes);
+    }
+
+    /// A heap keeps so many free bytes at its end.
+    pub fn set_trim_threshold(bytes: usize) {
+        set(libc::M_TRIM_THRESHOLD, bytes);
+    }
+
+    fn set(parameter: libc::c_int, bytes: usize) {
+        // SAFETY: the call takes no pointer. Another thread reads the old threshold or the new one, and both are valid.
+        unsafe { libc::mallopt(parameter, bytes.try_into().unwrap_or(libc::c_int::MAX)) };
+    }
+
+    /// Gives the free pages within all heaps back to the system.
+    pub fn trim() {
+        // SAFETY: the call takes no pointer, and locks each heap.
+        unsafe { libc::malloc_trim(0) };
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::{Read, Write};

@@ -26,6 +26,7 @@ mod lifecycle;
 mod log_switch;
 pub mod lone_writes;
 mod members;
+mod memory_use;
 mod mode;
 mod peer_filter;
 pub mod peer_status;
@@ -71,6 +72,7 @@ pub use lack::MissingData;
 pub use lagging_writes::{LaggingWrite, LaggingWrites};
 pub use lifecycle::Lifecycle;
 pub use members::MemberState;
+pub use memory_use::{MemoryUse, QueuePlace, Total};
 pub use mode::{Mode, Phase, TROUBLE, Tolerance};
 pub use peer_status::{PeerDirectory, PeerStatus, PeerView};
 pub use peer_switches::PeerVerb;
@@ -94,6 +96,7 @@ pub struct Control {
     pub caching: Arc<caching::Caching>,
     pub accounts: Accounts,
     pub members: MemberState,
+    pub memory: Arc<MemoryUse>,
     pub requests: RequestTables,
     pub fence: Arc<fence::Fence>,
     pub datastore: Arc<DatastoreHealth>,
@@ -113,6 +116,7 @@ impl Control {
             accounts: Accounts::new(changes.clone(), clients.clone()),
             caching: Arc::new(caching::Caching::new(changes.clone())),
             members: MemberState::default(),
+            memory: Arc::default(),
             requests: RequestTables::default(),
             replication: Arc::new(ReplicationState::new(
                 changes.clone(),

@@ -1,5 +1,6 @@
 //! Tests of a whole worker in memory. The test plays its clients, its datastore, its peers and its clock.
 
+mod budget;
 mod clients;
 mod datastore;
 mod peers;

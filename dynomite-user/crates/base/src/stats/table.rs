@@ -150,6 +150,8 @@ stats! {
         client_bytes_in, Counter, "bytes read from clients";
         client_bytes_out, Counter, "bytes written to clients";
         client_shed, Counter, "requests refused as busy: max_msgs reached";
+        client_memory_waits, Counter, "large requests that had to queue for a share of memory_bytes_max";
+        client_memory_errors, Counter, "replies refused and clients closed: memory_bytes_max reached";
         client_output_overflow, Counter, "clients closed: client_output_bytes_max reached";
         client_protocol_errors, Counter, "clients closed: they sent something that is not a request";
         client_refused_commands, Counter, "requests refused because the command is not supported";

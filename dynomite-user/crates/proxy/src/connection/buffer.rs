@@ -61,6 +61,7 @@ impl Pool {
         if now.since(surplus.trimmed_at) >= SURPLUS_UNUSED {
             surplus.held -= surplus.buffers.drain(..surplus.unused).map(|buffer| buffer.capacity()).sum::<usize>();
             (surplus.unused, surplus.trimmed_at) = (surplus.buffers.len(), now);
+            dynomite_base::heap::let_shrink();
         }
     }
 
@@ -104,6 +105,11 @@ impl Inbox {
 
     pub fn is_empty(&self) -> bool {
         self.start == self.end
+    }
+
+    /// Returns the memory in use.
+    pub(crate) fn held(&self) -> usize {
+        self.space.len()
     }
 
     pub(crate) fn with_space(bytes: usize) -> Inbox {
@@ -234,6 +240,11 @@ impl Outbox {
 
     pub fn is_empty(&self) -> bool {
         self.start == self.end
+    }
+
+    /// Returns the memory in use. Sent bytes keep theirs until the buffer is empty or full.
+    pub(crate) fn held(&self) -> usize {
+        self.end
     }
 
     /// Data to send.

@@ -8,6 +8,7 @@ use dynomite_protocol::Decoder;
 use dynomite_ring::PeerId;
 use smallvec::SmallVec;
 
+use super::budget::Account;
 use super::buffer::{Inbox, Outbox, Pool, read_once};
 use super::descriptors::Lease;
 use super::intake::Intake;
@@ -29,6 +30,7 @@ pub struct Client<T: Transport> {
     pub input: SocketInput,
     pub state: ReadState,
     pub(crate) intake: Intake,
+    pub(crate) account: Account,
     pub lists: WorkLists,
     /// The node is stopping, and has ended its direction of the connection.
     pub is_half_closed: bool,
@@ -49,6 +51,7 @@ pub struct Client<T: Transport> {
     pub role: Role,
     /// Number of bytes read so far.
     pub received: u64,
+    pub(crate) sent: u64,
     /// Its last frame on each shared connection to the datastore that it used (index, `Datastore::frames`).
     pub last_frames: SmallVec<[(usize, u64); 1]>,
     /// The one that it used last.
@@ -132,6 +135,8 @@ impl<T: Transport> Client<T> {
             replica: None,
             role,
             received: 0,
+            sent: 0,
+            account: Account::default(),
             intake: Intake::default(),
             last_frames: SmallVec::new(),
             last_datastore: 0,

@@ -2,12 +2,13 @@
 //! it on `memory`. `transport` is the interface to both.
 //!
 //! - `worker`: the steps of a wake-up. Start here. `perform` queues what the coordinator sends.
-//! - Accepted connections: `client`, `read_state`, `peer_server`, `backpressure`, `unproven`.
+//! - Accepted connections: `client`, `read_state`, `peer_server`, `backpressure`, `budget`, `unproven`.
 //! - To the datastore: `shared_datastores` chooses a connection, `datastore` sends, `datastore_events` receives.
 //! - To peers: `peers` chooses a link, `peer` greets and sends, `peer_client` receives.
 //! - Below both: `link` (buffers), `lifecycle` (backoff and ejection), `silence`, `throttle`.
 
 pub mod backpressure;
+pub mod budget;
 pub mod buffer;
 pub mod client;
 pub mod datastore;

@@ -330,6 +330,11 @@ impl<T: Transport> Peers<T> {
         self.link_of(peer, lane).into_iter().for_each(|index| self.links[index].append(frames, out));
     }
 
+    /// Returns true if the link of this lane has more unsent bytes than a wake-up normally queues.
+    pub(crate) fn has_backlog(&self, peer: PeerId, lane: u32) -> bool {
+        self.link_of(peer, lane).is_some_and(|index| self.links[index].link.outbox.len() > 4 << 20)
+    }
+
     pub fn dialect(&self, peer: PeerId, lane: u32) -> Dialect {
         self.link_of(peer, lane).map_or(Dialect::Native, |index| self.links[index].dialect())
     }

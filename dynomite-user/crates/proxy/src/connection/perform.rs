@@ -10,12 +10,13 @@ use std::time::Duration;
 use dynomite_base::stats::spans::Traced;
 use dynomite_base::{Address, MissedWrite, Moment, PeerStat, Stat, Stats};
 use dynomite_protocol::resp::encode::Version;
-use dynomite_protocol::{Databases, Expect, Fault, Protocol, ReplyScanner};
+use dynomite_protocol::{Databases, Expect, Fault, Protocol, ReplyScanner, write_error};
 use dynomite_ring::{NodeState, PeerId, Place, Topology};
-use dynomite_state::{Control, MissedWrites, RateLimitedLog, WriteTracker};
+use dynomite_state::{Control, MemoryUse, MissedWrites, RateLimitedLog, WriteTracker};
 use dynomite_tls::Connector;
 use slab::Slab;
 
+use super::budget::{REPLY_REFUSED, Shares, UNIT_BYTES};
 use super::buffer::Pool;
 use super::client::Client;
 use super::datastore::{Datastore, SentToDatastore};
@@ -54,6 +55,7 @@ pub struct IoSettings {
     pub subscriber_output_max: usize,
     /// Maximum number of bytes queued on one datastore connection. Beyond it requests are refused.
     pub datastore_queue_max: usize,
+    pub shares: Shares,
     pub peers: peer::PeerSettings,
 }
 
@@ -64,6 +66,7 @@ pub struct Io<T: Transport> {
     pub limited_log: Arc<RateLimitedLog>,
     pub descriptors: Arc<Descriptors>,
     pub pool: Pool,
+    pub(crate) memory: Arc<MemoryUse>,
     pub now: Moment,
     pub clients: Slab<Client<T>>,
     /// Shared connections first (see `shared_datastores`), then clients' own.
@@ -133,6 +136,7 @@ impl<T: Transport> Io<T> {
             limited_log,
             descriptors,
             pool: Pool::default(),
+            memory: Arc::default(),
             now: Moment(0),
             kernel: None,
             unix_socket: None,
@@ -163,6 +167,7 @@ impl<T: Transport> Io<T> {
         self.datastores
             .iter_mut()
             .for_each(|(_, datastore)| datastore.writes = WriteTracker::new(control.requests.versions()));
+        self.memory = control.memory.clone();
         self.control = Some(control);
     }
 
@@ -375,8 +380,14 @@ impl<T: Transport> Io<T> {
             Role::Client => self.settings.client_output_max,
             Role::Peer(_) => self.settings.peers.queue_max,
         };
-        let is_full = connection.outbox.len() > output_max;
-        if is_full {
+        let has_room = connection.account.try_add_replies(
+            connection.outbox.held(),
+            reply.len(),
+            &self.settings.shares,
+            &self.memory,
+        );
+        // No error can stand for a message.
+        if connection.outbox.len() > output_max || !has_room && stat == Stat::client_pushes {
             if let (Role::Client, Stat::client_replies) = (&connection.role, stat) {
                 self.stats.bump(Stat::client_dropped_requests);
             }
@@ -386,6 +397,12 @@ impl<T: Transport> Io<T> {
             }
             return;
         }
+        let mut error = Vec::new();
+        if !has_room {
+            self.stats.bump(Stat::client_memory_errors);
+            write_error(self.settings.protocol, REPLY_REFUSED, &mut error);
+        }
+        let reply = if has_room { reply } else { &error };
         if let Role::Peer(peer) = &mut connection.role
             && !peer.is_delegated
         {
@@ -421,6 +438,13 @@ impl<T: Transport> Effects for Io<T> {
     }
 
     fn to_peer(&mut self, peer: PeerId, ask: Ask, lane: u32, outgoing: Outgoing<'_>) -> Result<(), SendError> {
+        if outgoing.frame.len() >= UNIT_BYTES
+            && self.memory.link_bytes.get() > self.settings.shares.links
+            && self.peers.has_backlog(peer, lane)
+        {
+            self.stats.bump(Stat::peer_shed);
+            return Err(SendError::Full);
+        }
         let ((peers, mut out), frame) = (self.peers(), &outgoing.leg.database().for_peer(outgoing.frame));
         peers.send((peer, ask, lane), Outgoing { frame, ..outgoing }, &mut out)
     }
@@ -517,10 +541,13 @@ impl<T: Transport> Effects for Io<T> {
 
     fn all_to_client(&mut self, client: ClientId, replies: &[&[u8]]) {
         let (number, bytes) = (client.0 as usize, replies.iter().map(|reply| reply.len()).sum::<usize>());
-        let fits = |connection: &&mut Client<T>| connection.outbox.len() + bytes <= self.settings.client_output_max;
-        let Some(connection) = self.clients.get_mut(number).filter(fits) else {
+        let Some(connection) = self.clients.get_mut(number) else { return };
+        let (held, shares) = (connection.outbox.held(), &self.settings.shares);
+        if connection.outbox.len() + bytes > self.settings.client_output_max.min(shares.requests)
+            || !connection.account.try_add_replies(held, bytes, shares, &self.memory)
+        {
             return replies.iter().for_each(|reply| self.to_client(client, reply));
-        };
+        }
         replies.iter().for_each(|reply| connection.push(reply, &mut self.pool));
         self.stats.add(Stat::client_replies, replies.len() as u64);
         self.mark_client(number);

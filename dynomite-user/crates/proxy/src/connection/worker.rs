@@ -6,6 +6,7 @@ mod half_closed;
 mod handshakes;
 mod host;
 mod settings;
+mod shortage;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +24,7 @@ use crate::coordinator::{ClientId, Coordinator, Effects as _};
 use handshakes::Handshakes;
 pub use host::Host;
 pub use settings::WorkerSettings;
+use shortage::Shortage;
 
 pub struct Worker<H: Host> {
     pub host: H,
@@ -46,6 +48,7 @@ pub struct Worker<H: Host> {
     pub scratch: Vec<u8>,
     /// Clients whose requests are not read until they read their replies.
     unread: Vec<usize>,
+    shortage: Shortage,
     /// Clients that sent their end while they were blocked, and that the datastore is to unblock.
     unblocking: Vec<usize>,
     /// Clients that may not have received their last reply.
@@ -98,6 +101,7 @@ impl<H: Host> Worker<H> {
             handshakes: Handshakes::default(),
             scratch: vec![0; SCRATCH_BYTES],
             unread: Vec::new(),
+            shortage: Shortage::default(),
             unblocking: Vec::new(),
             unreceived: Vec::new(),
             accept_at: None,
@@ -135,13 +139,19 @@ impl<H: Host> Worker<H> {
         }
         self.report_writes();
         self.flush();
+        self.admit_waiting();
         self.report_writes();
         self.stats.set(Stat::alloc_msgs, self.coordinator.in_flight() as u64);
     }
 
     /// Returns the next deadline, not counting `housekeeping`.
     pub fn wakes_at(&self) -> Option<Moment> {
-        self.coordinator.wakes_at().into_iter().chain(self.io.peers.release_at).min()
+        self.coordinator
+            .wakes_at()
+            .into_iter()
+            .chain(self.io.peers.release_at)
+            .chain(self.shortage.wakes_at(self.io.now))
+            .min()
     }
 
     /// Writes all queued data, requests first, then replies, and again if lost connections have queued more.
@@ -218,6 +228,7 @@ impl<H: Host> Worker<H> {
         }
         std::mem::take(&mut self.unblocking).into_iter().for_each(|index| self.end_blocked(index));
         self.drop_received();
+        self.review_memory();
         self.check_peers();
         H::on_housekeeping(self);
         self.check_datastores();

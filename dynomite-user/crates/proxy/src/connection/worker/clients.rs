@@ -8,6 +8,8 @@ use dynomite_protocol::resp::session::Totals;
 use dynomite_protocol::{Decoded, Limits, Routing};
 
 use super::{Host, READS_PER_WAKEUP, Worker};
+use crate::connection::backpressure::WAITING_BYTES_MAX;
+use crate::connection::budget::UNIT_BYTES;
 use crate::connection::client::{Read, WorkList};
 use crate::connection::peer_server::Role;
 use crate::connection::read_state::{ReadLimit, SocketInput};
@@ -61,6 +63,10 @@ impl<H: Host> Worker<H> {
         }
         // Requests that were left in the inbox come first.
         if !client.inbox.is_empty() && !client.state.is_held() {
+            let may_wait = matches!(client.role, Role::Client) && !client.state.ignores_input();
+            if may_wait && client.outbox.len() > WAITING_BYTES_MAX && !self.may_read(index) {
+                return;
+            }
             self.handle_inbox(index);
         }
         for read in 0..READS_PER_WAKEUP {
@@ -73,8 +79,12 @@ impl<H: Host> Worker<H> {
                 return;
             }
             let Some(client) = self.io.clients.get_mut(index) else { return };
+            // A large request must not pass the queue for memory by arriving whole.
+            let is_full =
+                matches!(client.role, Role::Client) && self.io.settings.shares.are_requests_full(&self.io.memory);
+            let room = if is_full { UNIT_BYTES } else { self.scratch.len() };
             // After a read that filled the buffer there is more data.
-            match client.read(&mut self.scratch, read > 0, &mut self.io.pool) {
+            match client.read(&mut self.scratch[..room], read > 0, &mut self.io.pool) {
                 Ok(Read { count: 0, .. }) => {
                     client.input.on_drained();
                     client.state.ignore_input();
@@ -114,7 +124,7 @@ impl<H: Host> Worker<H> {
     }
 
     /// Returns true if the client may be read. Otherwise it waits until it has fewer outstanding requests or
-    /// replies.
+    /// replies, or until the node has memory for it.
     pub fn may_read(&mut self, index: usize) -> bool {
         let Some(client) = self.io.clients.get_mut(index) else { return false };
         if client.state.ignores_input() || client.state.is_held() {
@@ -123,12 +133,24 @@ impl<H: Host> Worker<H> {
         let outstanding = self.coordinator.outstanding(ClientId(index as u32));
         let has_too_many = match client.role {
             Role::Peer(_) => outstanding >= PEER_OUTSTANDING_MAX,
+            Role::Client if outstanding >= self.settings.client_outstanding_max => true,
+            // TCP does not slow down an adopted client, so its unread requests would pile up in the kernel.
+            Role::Client if H::is_adopted(&client.adoption) => false,
             Role::Client => {
-                // TCP does not slow down an adopted client, so its unread requests would pile up in the kernel.
-                let bytes = if H::is_adopted(&client.adoption) { 0 } else { client.intake.bytes(outstanding) };
-                outstanding >= self.settings.client_outstanding_max || bytes >= self.coordinator.intake_bytes_max()
+                client.intake.bytes(outstanding) >= self.coordinator.intake_bytes_max()
+                    || client.input.is_readable()
+                        && client.account.must_reserve(client.inbox.len())
+                        && !self.try_reserve(index)
             }
         };
+        let client = &mut self.io.clients[index];
+        if client.outbox.len() > WAITING_BYTES_MAX
+            && !client.input.is_readable()
+            && self.io.memory.reply_bytes.get() > self.io.settings.shares.requests
+        {
+            // The client is not stuck in a write, so it can wait like one that reads slowly.
+            client.state.on_written(self.io.now);
+        }
         let limit = client.state.check_limits(client.outbox.len(), has_too_many, self.io.now);
         if limit == Some(ReadLimit::UnreadReplies) && client.lists.insert(WorkList::UnreadReplies) {
             self.unread.push(index);
@@ -180,6 +202,7 @@ impl<H: Host> Worker<H> {
         let Some(mut decoder) = client.decoder.take() else { return 0 };
         let outstanding = self.coordinator.outstanding(id);
         client.is_quiet = outstanding == 0;
+        let queued = self.coordinator.transaction_bytes(id);
         let (mut requests, mut command) = (0, None);
         let (hits_before, mut may_defer) =
             (self.stats.get(Stat::hot_key_hits), !client.lists.contains(WorkList::Flush));
@@ -255,7 +278,12 @@ impl<H: Host> Worker<H> {
         if let Some(client) = self.io.clients.get_mut(index) {
             client.decoder = Some(decoder);
             client.need = need;
-            client.intake.add(done, outstanding, self.coordinator.outstanding(id));
+            if done > 0 {
+                client.account.reserved = 0;
+            }
+            // EXEC starts the commands of earlier reads, too.
+            let started = (done + queued).saturating_sub(self.coordinator.transaction_bytes(id));
+            client.intake.add(started, outstanding, self.coordinator.outstanding(id));
             client.is_proven |= requests > 0;
         }
         if may_defer && self.stats.get(Stat::hot_key_hits) > hits_before && self.coordinator.outstanding(id) > 0 {
@@ -314,6 +342,7 @@ impl<H: Host> Worker<H> {
         unanswered.extend(self.io.close_replica(index));
         let Some(mut client) = self.io.clients.try_remove(index) else { return };
         H::deregister(&self.io.registry, &mut client.stream);
+        client.account.set(0, 0, &self.io.memory);
         client.outbox.clear(&mut self.io.pool);
         client.inbox.clear();
         client.inbox.settle(&mut self.io.pool);
@@ -349,6 +378,7 @@ impl<H: Host> Worker<H> {
             client.state.on_written(self.io.now);
         }
         let bytes_out = client.outbox.take_written();
+        client.sent += bytes_out;
         self.stats.add(client.role.bytes_out(), bytes_out);
         self.coordinator.note_traffic(ClientId(index as u32), Totals { bytes_out, ..Totals::default() });
         let is_retried = H::note_written(self, index, written);

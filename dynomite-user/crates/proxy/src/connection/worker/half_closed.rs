@@ -74,11 +74,4 @@ impl<H: Host> Worker<H> {
             }
         }
     }
-
-    /// For CLIENT LIST.
-    pub(super) fn note_sizes(&self, index: usize) {
-        if let Some(client) = self.io.clients.get(index) {
-            self.coordinator.note_sizes(ClientId(index as u32), client.inbox.len(), client.outbox.len());
-        }
-    }
 }

@@ -215,6 +215,15 @@ impl Coordinator {
         }
     }
 
+    /// Returns the size of a client's open transaction.
+    #[inline]
+    pub(crate) fn transaction_bytes(&self, client: ClientId) -> usize {
+        match self.clients.get(client.0 as usize) {
+            Some(Some(state)) if !state.begun.is_idle() => state.begun.summary().queued_bytes,
+            _ => 0,
+        }
+    }
+
     /// Adds to the totals of a client in CLIENT LIST.
     pub fn note_traffic(&self, client: ClientId, more: Totals) {
         if let Some(Some(state)) = self.clients.get(client.0 as usize) {
