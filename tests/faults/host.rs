@@ -120,6 +120,10 @@ impl Host {
         namespace: Namespace,
     ) -> Result<Host> {
         let mut node = Process::new(&directory.join("dynomite"), "node", &directory, namespace.clone())?;
+        if scenario.schedule().iter().any(|step| matches!(step, Step::Overload(..))) {
+            // The usual disk is smaller than the log that such a load makes.
+            crate::sandbox::mount_disk(&node.disk, 512 << 20)?;
+        }
         fs::write(directory.join("node.yml"), configuration(index, scenario, &programs.options)?)?;
         node.command.args(["-c", "node.yml", "-p"]).arg(directory.join("node.pid"));
 

@@ -4,6 +4,7 @@
 mod changes;
 mod continuity;
 mod losses;
+mod overload;
 
 use std::io;
 use std::num::NonZeroU64;
@@ -127,7 +128,10 @@ impl<'a> Recorder<'a> {
             recorder.baselines = recorder.hosts.iter().map(Baseline::of).collect::<Result<_>>()?;
         }
         // An older version of the log notices no flush, and lets a large value delay the heartbeats.
-        let needs_newest = scenario.schedule().iter().any(|step| matches!(step, Step::Flush(_) | Step::LargeWrite(..)));
+        let needs_newest = scenario
+            .schedule()
+            .iter()
+            .any(|step| matches!(step, Step::Flush(_) | Step::LargeWrite(..) | Step::Overload(..)));
         if needs_newest && recorder.hosts[0].has_log() == Some(true) {
             recorder.await_newest_version();
         }
@@ -221,6 +225,7 @@ impl<'a> Recorder<'a> {
                 let (mut node, value) = (self.hosts[host].connect_node()?, self.performed.len() as u64);
                 self.history.operations.push(workload::write_large_key(&mut node, host, (value, bytes), load));
             }
+            Step::Overload(host, clients) => self.overload(host, clients)?,
             Step::Repeat(..) => unreachable!("a schedule is unrolled"),
             Step::Kill(target) => self.process(target).kill(),
             Step::Stop(target) => self.stop(target),

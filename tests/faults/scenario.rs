@@ -106,6 +106,9 @@ pub enum Step {
     TakesWrite(usize),
     /// Sends one SET of so many bytes through this node, and waits for its reply.
     LargeWrite(usize, usize),
+    /// Lets so many further clients write large values through this node as fast as it reads them, and waits for their
+    /// replies. Overload is no fault, so none of these writes may fail, and no leader may change.
+    Overload(usize, usize),
     /// Runs these steps so many times.
     Repeat(usize, &'static [Step]),
 
@@ -257,6 +260,7 @@ impl Scenario {
             Step::Bandwidth(host, _) | Step::StallDisk(host) | Step::ResumeDisk(host) => host >= hosts,
             Step::SaveSnapshot(host) | Step::RestoreSnapshot(host) | Step::Flush(host) => host >= hosts,
             Step::UnreadyWithin(host, _) | Step::TakesWrite(host) | Step::LargeWrite(host, _) => host >= hosts,
+            Step::Overload(host, _) => host >= hosts,
             Step::KeptLog | Step::LeftLog | Step::KeptVersion | Step::NewVersion => false,
             Step::Join(host) => !(hosts - self.spares.len()..hosts).contains(&host),
             Step::Move(host, _) | Step::Leave(host) | Step::Destroy(host) => host >= hosts,

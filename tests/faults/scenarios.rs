@@ -10,9 +10,9 @@ use crate::scenario::Keys::{OneWriter, Racing, Shared};
 use crate::scenario::Level::{EachSafeQuorum, One, Quorum, SafeQuorum};
 use crate::scenario::Step::{
     self, Bandwidth, Changed, Cut, CutDatacenters, CutOneWay, Delay, DelayDatacenters, Destroy, FillDisk,
-    ForgetScripts, HasLog, HotRestart, Isolate, Join, Kill, LargeWrite, Leave, Move, Pause, Ready, ReadyWithin,
-    Reconnect, Remove, Repeat, Replace, Replication, RestoreSnapshot, Resume, ResumeDisk, SaveSnapshot, Skew,
-    StallDisk, Start, Stop, TakesWrite, UnreadyWithin, Wait, Writes,
+    ForgetScripts, HasLog, HotRestart, Isolate, Join, Kill, LargeWrite, Leave, Move, Overload, Pause, Ready,
+    ReadyWithin, Reconnect, Remove, Repeat, Replace, Replication, RestoreSnapshot, Resume, ResumeDisk, SaveSnapshot,
+    Skew, StallDisk, Start, Stop, TakesWrite, UnreadyWithin, Wait, Writes,
 };
 use crate::scenario::Target::{Datastore, Node};
 use crate::scenario::{Scenario, Store};
@@ -169,6 +169,10 @@ const SCENARIOS: &[Scenario] = &[
     // The value needs less than two seconds to reach both other replicas.
     Scenario { name: "large-value", level: Quorum, workloads: &[Registers, Counters], forbids_errors: true, steps: &[Writes(50),
         Bandwidth(0, 20), Bandwidth(1, 20), Bandwidth(2, 20), LargeWrite(0, 2_000_000), Wait(8000)], ..LOG },
+
+    // Overload excuses no error.
+    Scenario { name: "overload", level: Quorum, keys: Shared, options: &["memory_bytes_max=256mb"], forbids_errors: true,
+        steps: &[Writes(100), Overload(2, 1), Overload(0, 20), Overload(1, 200), Writes(100)], ..LOG },
 
     // Clocks and disks.
     Scenario { name: "clock-skew",

@@ -56,6 +56,8 @@ mod outages;
 #[cfg(test)]
 mod overflow;
 #[cfg(test)]
+mod overload;
+#[cfg(test)]
 mod pace;
 #[cfg(test)]
 mod planned;
