@@ -181,7 +181,11 @@ impl Inbox {
     /// Returns the buffer to the pool if it is empty.
     pub fn settle(&mut self, pool: &mut Pool) {
         if self.is_empty() && !self.space.is_empty() {
-            pool.take_back(std::mem::take(&mut self.space));
+            let space = std::mem::take(&mut self.space);
+            // No inbox borrows a surplus buffer, so those of large requests would only pile up.
+            if space.capacity() <= KEPT_BYTES {
+                pool.take_back(space);
+            }
         }
     }
 
