@@ -33,7 +33,7 @@ pub struct MemoryUse {
     pub holders: Total,
     /// The part of `request_bytes` that the first client of the queue holds.
     pub overdraft_bytes: Total,
-    /// The requests that links to peers have not sent yet.
+    /// The requests that wait for peers and for the datastore.
     pub link_bytes: Total,
     queue: Mutex<BTreeSet<u64>>,
     /// The first number of the queue, for readers without the lock. Numbers begin at 1.

@@ -131,3 +131,19 @@ fn the_largest_request_follows_a_reloaded_budget() {
         client.rest().ends_with(b"8388608 bytes\r\n")
     });
 }
+
+#[test]
+fn the_writes_for_a_frozen_replica_do_not_pile_up() {
+    let Some(cluster) = Cluster::start(limited(Shape::redis(1, 3, 1)).line("peer_queue_bytes_max: 1gb")) else {
+        return;
+    };
+    let node = &cluster.members[0].node;
+    let (mut client, value, before) = (node.client(), "v".repeat(VALUE_BYTES), peak_megabytes(node));
+    assert_eq!(client.ask("SET small v"), Value::ok());
+    cluster.members[2].node.process().pause();
+    for _ in 0..150 {
+        assert_eq!(client.call(["SET", "large", &value]), Value::ok());
+    }
+    let grown = peak_megabytes(node) - before;
+    assert!(grown < BUDGET_MEGABYTES, "the writes have added {grown} MB");
+}

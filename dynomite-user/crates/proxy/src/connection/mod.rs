@@ -5,8 +5,9 @@
 //! - Accepted connections: `client`, `read_state`, `peer_server`, `backpressure`, `budget`, `unproven`.
 //! - To the datastore: `shared_datastores` chooses a connection, `datastore` sends, `datastore_events` receives.
 //! - To peers: `peers` chooses a link, `peer` greets and sends, `peer_client` receives.
-//! - Below both: `link` (buffers), `lifecycle` (backoff and ejection), `silence`, `throttle`.
+//! - Below both: `link` (buffers), `lifecycle` (backoff and ejection), `backlogs`, `silence`, `throttle`.
 
+mod backlogs;
 pub mod backpressure;
 pub mod budget;
 pub mod buffer;

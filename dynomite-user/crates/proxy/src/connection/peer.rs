@@ -57,7 +57,7 @@ pub struct SentToPeer {
     pub leg: Option<Leg>,
     /// Sequence number on this connection.
     number: u64,
-    bytes: u32,
+    pub(super) bytes: u32,
     at: Moment,
 }
 

@@ -330,9 +330,10 @@ impl<T: Transport> Peers<T> {
         self.link_of(peer, lane).into_iter().for_each(|index| self.links[index].append(frames, out));
     }
 
-    /// Returns true if the link of this lane has more unsent bytes than a wake-up normally queues.
-    pub(crate) fn has_backlog(&self, peer: PeerId, lane: u32) -> bool {
-        self.link_of(peer, lane).is_some_and(|index| self.links[index].link.outbox.len() > 4 << 20)
+    /// Returns the size of the requests on the link of this lane.
+    pub(crate) fn unanswered_bytes(&self, peer: PeerId, lane: u32) -> usize {
+        let Some(index) = self.link_of(peer, lane) else { return 0 };
+        self.links[index].codec.requests().map(|sent| sent.bytes as usize).sum()
     }
 
     pub fn dialect(&self, peer: PeerId, lane: u32) -> Dialect {

@@ -16,7 +16,7 @@ use dynomite_state::{Control, MemoryUse, MissedWrites, RateLimitedLog, WriteTrac
 use dynomite_tls::Connector;
 use slab::Slab;
 
-use super::budget::{REPLY_REFUSED, Shares, UNIT_BYTES};
+use super::budget::{REPLY_REFUSED, Shares};
 use super::buffer::Pool;
 use super::client::Client;
 use super::datastore::{Datastore, SentToDatastore};
@@ -67,6 +67,8 @@ pub struct Io<T: Transport> {
     pub descriptors: Arc<Descriptors>,
     pub pool: Pool,
     pub(crate) memory: Arc<MemoryUse>,
+    /// This worker's part of `MemoryUse::link_bytes`.
+    pub(super) link_bytes: usize,
     pub now: Moment,
     pub clients: Slab<Client<T>>,
     /// Shared connections first (see `shared_datastores`), then clients' own.
@@ -137,6 +139,7 @@ impl<T: Transport> Io<T> {
             descriptors,
             pool: Pool::default(),
             memory: Arc::default(),
+            link_bytes: 0,
             now: Moment(0),
             kernel: None,
             unix_socket: None,
@@ -423,6 +426,13 @@ impl<T: Transport> Io<T> {
 impl<T: Transport> Effects for Io<T> {
     fn to_datastore(&mut self, lane: u32, outgoing: Outgoing<'_>) -> Result<(), SendError> {
         let index = self.datastore_of(lane, &outgoing);
+        if self
+            .review_backlogs(outgoing.frame.len())
+            .is_some_and(|most| self.datastores[index].link.outbox.len() > most)
+        {
+            self.stats.bump(Stat::datastore_shed);
+            return Err(SendError::Full);
+        }
         self.send_to_datastore(index, outgoing)?;
         if let Some(client) = self.clients.get_mut(lane as usize) {
             let frames = self.datastores[index].frames;
@@ -438,9 +448,7 @@ impl<T: Transport> Effects for Io<T> {
     }
 
     fn to_peer(&mut self, peer: PeerId, ask: Ask, lane: u32, outgoing: Outgoing<'_>) -> Result<(), SendError> {
-        if outgoing.frame.len() >= UNIT_BYTES
-            && self.memory.link_bytes.get() > self.settings.shares.links
-            && self.peers.has_backlog(peer, lane)
+        if self.review_backlogs(outgoing.frame.len()).is_some_and(|most| self.peers.unanswered_bytes(peer, lane) > most)
         {
             self.stats.bump(Stat::peer_shed);
             return Err(SendError::Full);

@@ -26,8 +26,6 @@ pub(super) struct Shortage {
     /// This worker's clients in the node's queue, in the same order.
     waiting: VecDeque<usize>,
     reviewed_at: Moment,
-    /// This worker's part of `MemoryUse::link_bytes`.
-    link_bytes: usize,
 }
 
 impl Shortage {
@@ -92,9 +90,7 @@ impl<H: Host> Worker<H> {
 
     /// Counts the backlogs of the links, and takes memory that others need from stalled clients.
     pub(super) fn review_memory(&mut self) {
-        let link_bytes = self.io.peers.links.iter().map(|(_, peer)| peer.link.outbox.held()).sum();
-        self.io.memory.link_bytes.replace_part(self.shortage.link_bytes, link_bytes);
-        self.shortage.link_bytes = link_bytes;
+        self.io.count_backlogs();
         let is_short = self.io.memory.has_queue() || self.io.settings.shares.is_nearly_full(&self.io.memory);
         if is_short && self.io.now.since(self.shortage.reviewed_at) >= REVIEW_PERIOD {
             self.shortage.reviewed_at = self.io.now;
