@@ -1,4 +1,6 @@
-//! A request on one key costs no allocation: a node runs in this process, and every allocation of the process is counted.
+//! The allocations of a request: nodes run in this process, and every allocation of the process is counted.
+
+mod quorum;
 
 use std::alloc::System;
 use std::io::{Read, Write};
@@ -22,10 +24,8 @@ fn allocated() -> usize {
     stats.allocations + stats.reallocations
 }
 
-#[test]
-fn requests_on_one_key_cost_no_allocation() {
-    let Some(datastore) = Datastore::redis() else { return };
-    let settings = NodeOptions::before(&datastore).line("workers: 1");
+/// Starts a node that runs until the process ends. Returns its address for clients.
+fn start(settings: &NodeOptions) -> std::net::SocketAddr {
     let address = settings.host.port(dynomite_tests::address::CLIENT_PORT);
     let loaded = config::check(&settings.yaml()).expect("valid");
     std::thread::spawn(move || {
@@ -40,6 +40,20 @@ fn requests_on_one_key_cost_no_allocation() {
         };
         daemon::run(loaded, options).expect("it starts");
     });
+    address
+}
+
+/// One test has both parts, because the counter belongs to the process.
+#[test]
+fn requests_stay_within_their_budgets() {
+    requests_on_one_key_cost_no_allocation();
+    quorum::check();
+}
+
+fn requests_on_one_key_cost_no_allocation() {
+    let Some(datastore) = Datastore::redis() else { return };
+    let settings = NodeOptions::before(&datastore).line("workers: 1");
+    let address = start(&settings);
     until("the node serves", || node::serves(address, dynomite_tests::Kind::Redis));
 
     let before = allocated();

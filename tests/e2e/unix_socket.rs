@@ -36,6 +36,25 @@ fn requests_move_to_the_socket_also_after_a_restart() {
 }
 
 #[test]
+fn the_log_moves_to_the_socket_without_an_error() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(datastore) = redis(&directory.path().join("socket")) else { return };
+    let lines = ["prefer_unix_socket: true", "replication: log", "preconnect: true"];
+    let node = Node::start(lines.into_iter().fold(NodeOptions::before(&datastore), NodeOptions::line));
+    let mut client = node.client();
+    until("the log serves", || client.ask("SET count 0") == Value::ok());
+    let mut count = 0;
+    until("batches come through the socket", || {
+        count += 1;
+        assert_eq!(client.ask("INCR count").integer(), Some(count));
+        let clients = datastore.client().ask("CLIENT LIST").text();
+        clients.lines().any(|line| line.contains("flags=U") && line.contains("cmd=exec"))
+    });
+    // The socket takes only a part of this value at once.
+    assert_eq!(client.ask(&format!("APPEND long {}", "v".repeat(2 << 20))).integer(), Some(2 << 20));
+}
+
+#[test]
 fn another_process_at_the_path_gets_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("socket");

@@ -77,10 +77,11 @@ fn a_call_follows_the_earlier_write_also_through_another_node() {
 }
 
 /// One follower of the second datacenter gets no entry of the first one, and is the first to stand for election.
-fn read_after_failover() -> String {
+fn read_after_failover(delay: u64) -> String {
     const EACH: &str = "DYNO_CONFIG:CONN_CONSISTENCY dc_each_safe_quorum";
     let mut world = cluster(&[3, 3], false);
     assert_eq!(ask(&mut world, 0, 0, &format!("{EACH};SET k old")), "+OK\r\n+OK\r\n");
+    world.run(delay);
     let leader = leader_among(&world, 3..6);
     let cut_off = (3..6).find(|at| *at != leader).unwrap();
     world.cuts.extend((0..3).flat_map(|far| [(far, cut_off), (cut_off, far)]));
@@ -101,7 +102,10 @@ fn read_after_failover() -> String {
 
 #[test]
 fn a_new_leader_has_the_writes_that_were_acknowledged_in_each_datacenter() {
-    assert_eq!(with_and_without(Rule::Awaited, read_after_failover), ["$3\r\nnew\r\n", "$3\r\nold\r\n"]);
+    // A report can bring the write in time, so the case is played at each phase of the reports.
+    let [with, without] = with_and_without(Rule::Awaited, || [0, 20, 40, 60, 80].map(read_after_failover));
+    assert_eq!(with, ["$3\r\nnew\r\n"; 5]);
+    assert!(without.iter().any(|reply| reply == "$3\r\nold\r\n"), "{without:?}");
 }
 
 #[test]

@@ -94,7 +94,8 @@ impl World {
             let (files, mut fails) = (node.files.0.entry(shard).or_default(), fails_at == Some(number));
             let retired = node.files.1.entry(shard).or_default();
             match change {
-                FileChange::Append(mut records) => {
+                FileChange::Append(records) => {
+                    let mut records = records.into_vec();
                     if fails {
                         records.truncate(self.random.usize(..=records.len()));
                     } else if let Some(room) = node.disk_room {

@@ -7,7 +7,7 @@ use crate::histories::{QUORUM, cluster, isolate, status, values};
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
-fn evicting(racks: &[usize]) -> World {
+pub fn evicting(racks: &[usize]) -> World {
     let mut world = cluster(racks, false);
     world.nodes.iter_mut().for_each(|node| node.policy = Policy::AllKeys);
     // The replicas read the policy with a batch.

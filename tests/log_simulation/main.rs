@@ -72,6 +72,8 @@ mod reduced_lives;
 mod regressions;
 mod reports;
 #[cfg(test)]
+mod request_path;
+#[cfg(test)]
 mod restarts;
 mod ring;
 #[cfg(test)]
@@ -115,7 +117,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use clap::Parser;
 use dynomite_log::coverage::COVERAGE;
-use dynomite_log::rules::{Rule, WITHOUT};
+use dynomite_log::rules::{COMPARES_REVIEWS, Rule, WITHOUT};
 
 use faults::Fault::{
     self, Amnesia, Cut, CutDatacenter, DatastoreRollback, Exchange, Isolate, Join, LostConnection, Move, OneWay,
@@ -233,6 +235,8 @@ struct Args {
 
 fn play(seed: u64, focus: Focus<'_>, without: Option<Rule>) -> Verdict {
     WITHOUT.set(without);
+    // The copy of a shard for each event makes a run much slower.
+    COMPARES_REVIEWS.set(without.is_none() && seed.is_multiple_of(8));
     COVERAGE.take();
     std::panic::catch_unwind(|| schedule::play(seed, focus)).unwrap_or_else(|_| Verdict::of_panic())
 }

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use dynomite_log::Chain;
 use dynomite_log::NodeId;
 use dynomite_log::message::Envelope;
 use dynomite_log::outbox::Outbox;
@@ -23,7 +24,7 @@ pub struct End {
     queue: VecDeque<(u64, Vec<u8>)>,
     inbox: Vec<u8>,
     /// The bytes from this end that wait for the bandwidth: in the socket, and before it.
-    socket: Vec<u8>,
+    socket: Chain,
     outbox: Outbox,
     heard: u64,
     /// The other end has closed the link in a way that this one sees.
@@ -163,7 +164,7 @@ impl World {
             if node.bandwidth.is_none() && end.unsent() == 0 {
                 self.deliver(at, to, bytes);
             } else {
-                end.outbox.push(&envelope, writer.version(), (&mut end.socket, 0));
+                end.outbox.push(&envelope, writer.version(), &mut end.socket);
                 end.outbox.changed_load().into_iter().for_each(|load| writer.set_load(id, load));
                 node.traffic.may_have_unsent = true;
             }
@@ -200,14 +201,16 @@ impl World {
     }
 
     fn drain_link(&mut self, at: usize, to: usize, bytes: usize) {
-        let node = &mut self.nodes[at];
+        let (moment, node) = (self.moment(at), &mut self.nodes[at]);
         let Some(end) = node.links.get_mut(&to).filter(|_| bytes > 0) else { return };
         while end.socket.len() < bytes && end.outbox.next_piece(&mut end.socket) {}
-        let sent: Vec<u8> = end.socket.drain(..bytes.min(end.socket.len())).collect();
+        let mut sent = Chain::default();
+        end.socket.take_front(bytes.min(end.socket.len()), Some(&mut sent));
+        end.outbox.on_carried(sent.len(), moment);
         if let Some((writer, load)) = node.writer.as_mut().zip(end.outbox.changed_load()) {
             writer.set_load(end.peer, load);
         }
-        self.deliver(at, to, sent);
+        self.deliver(at, to, sent.into_vec());
     }
 }
 

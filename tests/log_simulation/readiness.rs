@@ -6,7 +6,8 @@ use crate::histories::{QUORUM, cluster, isolate, status};
 use crate::shards::{ask, replies};
 use crate::world::World;
 
-const AT_QUORUM: NodeFacts = NodeFacts { needs_leader: true, denies_commands: false, avoids_lead: false };
+const AT_QUORUM: NodeFacts =
+    NodeFacts { needs_leader: true, denies_commands: false, avoids_lead: false, has_no_readers: false };
 const HALF: u32 = u32::MAX / 2;
 const DISK: &str = "the log's file cannot be written";
 

@@ -10,7 +10,7 @@ use crate::succession::avoid_lead;
 use crate::world::World;
 
 /// Returns three racks that node 0 leads. Each node has a client at `dc_quorum` with its number.
-fn cluster(seed: u64, version: Version) -> World {
+pub fn cluster(seed: u64, version: Version) -> World {
     let mut world = World::new(fastrand::Rng::with_seed(seed), &[3]);
     world.jitter = 0;
     world.restart_all(|node| node.version_max = Some(version));
@@ -21,7 +21,7 @@ fn cluster(seed: u64, version: Version) -> World {
 }
 
 /// Returns the next replies of a client, or nothing after this time.
-fn await_reply(world: &mut World, client: usize, millis: u64) -> String {
+pub fn await_reply(world: &mut World, client: usize, millis: u64) -> String {
     let reply = (0..millis).map(|_| (world.step(), replies(world, client)).1).find(|reply| !reply.is_empty());
     reply.unwrap_or_default()
 }

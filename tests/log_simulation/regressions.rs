@@ -4,7 +4,9 @@
 use dynomite_log::coverage::{Branch, COVERAGE};
 use dynomite_tests::resp::words;
 
-use crate::faults::Fault::{self, DatastoreEmptied, DiskFull, Isolate, Kill, LostConnection, Start, Stop};
+use crate::faults::Fault::{
+    self, DatastoreEmptied, DiskFull, DiskLost, Isolate, JoinEverywhere, Kill, LostConnection, Start, Stop,
+};
 use crate::histories::{QUORUM, cluster, values};
 use crate::schedule::{FIRST_WITH_CHANGES, STABLE_FAULTS, WIDE};
 use crate::shards::{ask, keys, replies};
@@ -14,14 +16,13 @@ const STABLE: u64 = WIDE | STABLE_FAULTS;
 
 const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (WIDE + 1, &[], &[Branch::GapWhileWhole]),
-    (WIDE + 6830, &[], &[Branch::EqualDirtyValue, Branch::ReplyBeforeGoodbye]),
-    (WIDE + 9021, &[], &[Branch::UpdateAheadOfDeadline]),
+    (WIDE + 97, &[], &[Branch::ReplyBeforeGoodbye]),
+    (WIDE + 1633, &[], &[Branch::EqualDirtyValue]),
+    (WIDE + 9021, &[], &[Branch::UpdateAheadOfDeadline, Branch::BatchWithoutCommand, Branch::InheritedDeadline]),
     (WIDE + 9917, &[], &[Branch::ExtensionAfterReply]),
-    (3957, &[], &[Branch::BatchWithoutCommand]),
-    (885, &[], &[Branch::InheritedDeadline]),
-    (FIRST_WITH_CHANGES + 5_200_078, &[], &[Branch::UnknownHolder]),
+    (STABLE + FIRST_WITH_CHANGES + 9, &[JoinEverywhere, DiskLost, Kill, Isolate, Start], &[Branch::UnknownHolder]),
     (STABLE + 1, &[Kill, Stop, Start, Start, Isolate, LostConnection], &[Branch::SilentSource]),
-    (STABLE + 7, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
+    (STABLE + 15, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
 ];
 
 #[track_caller]

@@ -1,4 +1,4 @@
-//! Rolling upgrades from the oldest version of the log's forms to the newest one.
+//! Rolling upgrades from each earlier version of the log's forms to the newest one.
 
 use dynomite_log::Version;
 
@@ -19,23 +19,28 @@ fn versions(world: &World) -> Vec<u8> {
 
 #[test]
 fn the_version_rises_after_the_last_upgrade_and_stays() {
+    upgrade_from(Version::OLDEST);
+    upgrade_from(Version::HISTORIES);
+}
+
+fn upgrade_from(old: Version) {
     let mut world = World::new(fastrand::Rng::with_seed(1), &[3, 1]);
     for at in 0..4 {
-        world.nodes[at].version_max = Some(Version::OLDEST);
+        world.nodes[at].version_max = Some(old);
         world.kill(at, true);
         world.start(at);
     }
     world.run(4000);
     let rebuilds = |world: &World, at| status(world, at).counts.rebuilds;
-    let (old, new) = (Version::OLDEST, Version::NEWEST);
+    let new = Version::NEWEST;
     let steps = [(0, new), (1, new), (0, old), (2, new), (0, new), (3, new)];
     for (number, (at, version_max)) in steps.into_iter().enumerate() {
-        assert_eq!(versions(&world), [7; 4]);
+        assert_eq!(versions(&world), [old.number(); 4]);
         restart(&mut world, at, version_max);
         assert_eq!(ask(&mut world, at, at, &format!("{QUORUM};INCR n")), format!("+OK\r\n:{}\r\n", number + 1));
         assert_eq!(rebuilds(&world, at), 0);
     }
-    assert_eq!(versions(&world), [8; 4]);
+    assert_eq!(versions(&world), [9; 4]);
     (0..4).for_each(|at| world.kill(at, true));
     world.start(0);
     world.run(100);
@@ -47,7 +52,7 @@ fn the_version_rises_after_the_last_upgrade_and_stays() {
 #[test]
 fn a_node_that_cannot_read_the_version_in_use_gets_no_entry() {
     let mut world = crate::histories::cluster(&[3], true);
-    assert_eq!(versions(&world), [8; 3]);
+    assert_eq!(versions(&world), [9; 3]);
     restart(&mut world, 2, Version::OLDEST);
     assert_eq!(ask(&mut world, 0, 0, &format!("{QUORUM};INCR n")), "+OK\r\n:1\r\n");
     world.run(2000);

@@ -60,6 +60,8 @@ fn many_elements_reach_as_many_clients_of_a_follower_in_order_and_in_a_few_round
         world.send(2, client, &words("BLPOP q 0"));
         world.run(10);
     }
+    // The first attempt of the last client must not meet the push.
+    world.run(100);
     let elements: String = (FIRST_CLIENT..FIRST_CLIENT + 300).map(|element| format!(" {element}")).collect();
     assert_eq!(ask(&mut world, 0, 0, &format!("RPUSH q{elements}")), ":300\r\n");
     world.run(500);

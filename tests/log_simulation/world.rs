@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use dynomite_base::Moment;
-use dynomite_log::{Limits, Output, Settings, Version, Writer};
+use dynomite_log::{Limits, NodeFacts, Output, Settings, Version, Writer};
 use dynomite_protocol::{Databases, Protocol};
 use dynomite_ring::{ConsistencyLevel, HashTag, Partitioner, PeerId, TokenSet};
 
@@ -179,7 +179,7 @@ impl World {
         (EPOCH + self.now).saturating_add_signed(self.nodes[node].skew + self.nodes[node].jump)
     }
 
-    fn moment(&self, node: usize) -> Moment {
+    pub fn moment(&self, node: usize) -> Moment {
         Moment(self.now.saturating_sub(self.nodes[node].suspended) * 1_000_000)
     }
 
@@ -209,7 +209,8 @@ impl World {
         let settings = Settings { host: self.nodes[at].is_memory_only.then(|| at.to_string()), ..settings };
         let mut writer = Writer::new(settings, self.id(at), self.random.u64(..));
         writer.set_time(self.moment(at), self.wall_millis(at) * 1000);
-        writer.set_facts(self.facts_of_cache(at));
+        // A replica without readers only lags longer, so that claim must be safe whatever the clients do.
+        writer.set_facts(NodeFacts { has_no_readers: at.is_multiple_of(2), ..self.facts_of_cache(at) });
         let worker = Worker::new(self.topology(at), protocol, self.level, self.moment(at));
         let node = &mut self.nodes[at];
         (node.worker, node.started_at, node.alarms) = (Some(worker), self.now, AlarmTimers::default());
@@ -435,7 +436,7 @@ impl World {
         if output.closes_datastore {
             self.close_connection(at);
         } else if !output.to_datastore.is_empty() && self.nodes[at].is_connected {
-            self.nodes[at].to_datastore.push_back(output.to_datastore);
+            self.nodes[at].to_datastore.push_back(output.to_datastore.into_vec());
         }
         self.transmit(at, output.messages);
         let moment = self.moment(at);

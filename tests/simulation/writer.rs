@@ -296,7 +296,7 @@ impl Running {
         match &self.datastore {
             _ if output.closes_datastore => self.lose_datastore(),
             Some((conn, _)) if !output.to_datastore.is_empty() => {
-                self.out.requests.push(NetworkRequest::Send(*conn, output.to_datastore));
+                self.out.requests.push(NetworkRequest::Send(*conn, output.to_datastore.into_vec()));
             }
             _ => {}
         }

@@ -37,7 +37,7 @@ impl Config {
     }
 
     /// Returns the value of an option that is not set, if that follows from the budget.
-    pub(super) fn derived_default(&self, option: &str) -> Option<usize> {
+    pub fn derived_default(&self, option: &str) -> Option<usize> {
         let (divisor, most) = match option {
             "memory_bytes_max" => return Some(*OF_MACHINE),
             "log_bytes_max" => (4, 256 << 20),

@@ -99,6 +99,11 @@ impl ModeEnvironment for Cluster {
             partitioner: config.partitioner.clone(),
             refuses_foreign_keys: config.strict_script_keys,
             limits: self.log_limits(),
+            // A batch has the replies of many clients, so a low limit for one reply does not apply to it.
+            reply_bytes_max: config
+                .reply_bytes_max
+                .max(config.derived_default("reply_bytes_max"))
+                .unwrap_or(usize::MAX),
             keys_per_second: config.heal_keys_per_second.unwrap_or(Settings::default().keys_per_second),
             adopts_keys: config.replication == Replication::Log,
             ..Settings::default()
@@ -192,7 +197,7 @@ impl WriterThread for Writers {
     }
 
     fn refuse_calls(&mut self) {
-        self.prepared.iter().for_each(|prepared| answer(&self.cluster, prepared.refuse_commands()));
+        self.prepared.iter().for_each(|prepared| answer(&self.cluster, &mut prepared.refuse_commands()));
     }
 
     fn merge_own_keys(&mut self, is_certain: bool) {

@@ -154,7 +154,11 @@ impl Workers {
             && unix_socket::is_wanted(config, address)
         {
             let (config, stats, mailboxes) = (config.clone(), parts.registry.clone(), mailboxes.clone());
+            let log = shared.log.clone();
             let found = move |socket: Arc<_>| {
+                if let Some(log) = &log {
+                    log.set_unix_socket(Arc::clone(&socket));
+                }
                 mailboxes
                     .iter()
                     .for_each(|mailbox| mailbox.send(event_loop::ControlMessage::UnixSocket(Arc::clone(&socket))));

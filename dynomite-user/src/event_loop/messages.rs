@@ -3,8 +3,9 @@
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, TryRecvError};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use dynomite_fastpath::{FastPath, FastPathHandle};
@@ -14,14 +15,14 @@ use dynomite_ring::Topology;
 use dynomite_state::PeerVerb;
 use dynomite_state::caching::CacheNews;
 use easy_ext::ext;
-use mio::Waker;
+use mio::{Poll, Waker};
 
 use super::{Worker, WorkerSettings};
-use crate::event_loop::Run as _;
 use crate::event_loop::accept::Accept as _;
 use crate::event_loop::adoption::Adopt as _;
 use crate::event_loop::adoption::checks::FlowChecks as _;
 use crate::event_loop::shutdown::Shutdown as _;
+use crate::event_loop::{Run as _, run};
 use crate::net::listener::ListenerRole;
 
 /// A message from the control thread to a worker.
@@ -73,16 +74,34 @@ pub type PendingConfirmation = tokio::sync::mpsc::Sender<()>;
 pub struct Mailbox {
     messages: Sender<ControlMessage>,
     waker: Arc<Waker>,
+    /// The number of messages that the worker has not taken. No answer may overtake them.
+    queued: Arc<AtomicUsize>,
+    /// The worker's thread leaves this unlocked only while it waits for events.
+    worker: Weak<Mutex<Worker>>,
 }
 
 impl Mailbox {
-    pub(super) fn new(messages: Sender<ControlMessage>, waker: Arc<Waker>) -> Mailbox {
-        Mailbox { messages, waker }
-    }
-
     pub fn send(&self, message: ControlMessage) {
+        self.queued.fetch_add(1, Ordering::Relaxed);
         if self.messages.send(message).is_ok() {
             let _ = self.waker.wake();
+        }
+    }
+
+    /// Passes answers of the log. If the worker is idle, the caller's thread writes the replies, which saves a wake-up.
+    pub fn deliver(&self, answers: impl Iterator<Item = (u64, Outcome)>) {
+        if let Some(shared) = self.worker.upgrade()
+            && let Ok(mut worker) = shared.try_lock()
+            && self.queued.load(Ordering::Relaxed) == 0
+            && worker.is_idle()
+        {
+            let must_wake = worker.deliver_for_writer(answers);
+            drop(worker);
+            if must_wake {
+                let _ = self.waker.wake();
+            }
+        } else {
+            self.send(ControlMessage::Answers(answers.collect()));
         }
     }
 
@@ -101,13 +120,18 @@ pub(super) fn fast_path_handle(path: &Arc<FastPath>, waker: &Arc<Waker>) -> Fast
 pub struct PreparedWorker {
     pub(super) number: usize,
     pub(super) worker: Worker,
-    pub(super) mailbox: Mailbox,
+    pub(super) poll: Poll,
+    pub(super) messages: Sender<ControlMessage>,
+    pub(super) waker: Arc<Waker>,
 }
 
 impl PreparedWorker {
     pub fn start(self) -> io::Result<Handle> {
-        let PreparedWorker { number, mut worker, mailbox } = self;
-        let thread = std::thread::Builder::new().name(format!("worker-{number}")).spawn(move || worker.run())?;
+        let PreparedWorker { number, worker, poll, messages, waker } = self;
+        let queued = worker.host.queued.clone();
+        let worker = Arc::new(Mutex::new(worker));
+        let mailbox = Mailbox { messages, waker, queued, worker: Arc::downgrade(&worker) };
+        let thread = std::thread::Builder::new().name(format!("worker-{number}")).spawn(move || run(&worker, poll))?;
         Ok(Handle { mailbox, thread })
     }
 }
@@ -128,7 +152,11 @@ impl Handle {
 pub(super) impl Worker {
     fn handle_control_messages(&mut self) {
         loop {
-            match self.host.messages.try_recv() {
+            let message = self.host.messages.try_recv();
+            if message.is_ok() {
+                self.host.queued.fetch_sub(1, Ordering::Relaxed);
+            }
+            match message {
                 Ok(ControlMessage::Drain(time_limit)) => {
                     self.accept_waiting();
                     self.stop_accepting();
@@ -164,17 +192,7 @@ pub(super) impl Worker {
                     self.confirm_topology();
                 }
                 Ok(ControlMessage::Settings(settings)) => self.set_settings(*settings),
-                Ok(ControlMessage::Answers(answers)) => {
-                    for (number, outcome) in answers {
-                        self.coordinator.on_call_answered(
-                            number,
-                            outcome,
-                            self.settings.reply_bytes_max,
-                            self.io.now,
-                            &mut self.io,
-                        );
-                    }
-                }
+                Ok(ControlMessage::Answers(answers)) => self.on_answers(answers.into_iter()),
                 Ok(ControlMessage::Monitored(line)) => self.coordinator.on_monitored(&line, &mut self.io),
                 Ok(ControlMessage::Cache(news)) => self.coordinator.on_cache_news(&news, &mut self.io),
                 Ok(ControlMessage::Kernel(handle)) => self.set_fast_path(handle),

@@ -18,13 +18,15 @@ mod shutdown;
 mod transport;
 
 use std::io;
-use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::mpsc::Receiver;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dynomite_base::{Clock, Moment, Stat, Stats};
+use dynomite_base::{Clock, Moment, Stat, Stats, lock};
 use dynomite_cluster::PeerRegistry;
 use dynomite_fastpath::FastPath;
+use dynomite_log::call::Outcome;
 use dynomite_protocol::{Decoder, write_error};
 use dynomite_proxy::connection;
 use dynomite_proxy::connection::descriptors::Descriptors;
@@ -95,12 +97,20 @@ pub fn build(
         shared;
     let registry = poll.registry().try_clone()?;
     let io = Io::new(settings.io.clone(), peer_registry, limited_log, descriptors, registry, stats, (number, workers));
-    let host = EventLoop { poll, messages: receiver, clock, log, farewell: None };
+    let host = EventLoop {
+        messages: receiver,
+        queued: Arc::default(),
+        clock,
+        housekeeping_at: Moment(0),
+        sleeps_until: None,
+        log,
+        farewell: None,
+    };
     let mut worker = Worker::new(host, listeners, settings, io, topology, control, inbox);
     if let Some(handle) = handle {
         worker.set_fast_path(handle);
     }
-    Ok(PreparedWorker { number, worker, mailbox: Mailbox::new(messages, waker) })
+    Ok(PreparedWorker { number, worker, poll, messages, waker })
 }
 
 /// A worker on sockets.
@@ -110,9 +120,13 @@ type Client = connection::client::Client<EventLoop>;
 
 /// The part of a worker that waits for the operating system and for the control thread.
 pub struct EventLoop {
-    poll: Poll,
     messages: Receiver<ControlMessage>,
+    /// See `Mailbox`.
+    queued: Arc<AtomicUsize>,
     clock: Clock,
+    housekeeping_at: Moment,
+    /// `Some`: the worker's thread waits for events, at most until this time.
+    sleeps_until: Option<Moment>,
     log: Option<Inbox>,
     /// Peers are about to close their connections.
     farewell: Option<Farewell>,
@@ -120,54 +134,92 @@ pub struct EventLoop {
 
 const EVENTS: usize = 1024;
 
+/// The longest sleep of a worker.
+const IDLE: Duration = Duration::from_secs(1);
+
+/// Runs a worker until it has drained. The worker is unlocked while it waits, so that `Mailbox::deliver` can use it.
+fn run(shared: &Mutex<Worker>, mut poll: Poll) {
+    let mut events = Events::with_capacity(EVENTS);
+    let mut worker = lock(shared);
+    while let Some(timeout) = worker.begin_to_wait() {
+        drop(worker);
+        let polled = poll.poll(&mut events, Some(timeout));
+        worker = lock(shared);
+        worker.host.sleeps_until = None;
+        match polled {
+            Ok(()) => worker.on_events(&events),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return tracing::error!(%error, "poll failed"),
+        }
+    }
+    worker.close_connections(&mut poll);
+}
+
 #[ext(Run)]
 impl Worker {
-    fn run(&mut self) {
-        let mut events = Events::with_capacity(EVENTS);
-        let mut housekeeping_at = Moment(0);
-        loop {
-            let now = self.host.clock.now();
-            self.io.now = now;
-            if housekeeping_at <= now {
-                self.retry_accepting();
-                self.housekeeping();
-                housekeeping_at = now + HOUSEKEEPING;
-            }
-            if self.is_drained(now) {
-                return self.close_connections();
-            }
-            let timeout = match self.io.queued_clients.is_empty() {
-                true => Some(self.sleep(now, housekeeping_at)),
-                false => Some(Duration::ZERO),
-            };
-            if let Err(error) = self.host.poll.poll(&mut events, timeout) {
-                if error.kind() != io::ErrorKind::Interrupted {
-                    tracing::error!(%error, "poll failed");
-                    return;
-                }
-                continue;
-            }
-            self.begin_wakeup(self.host.clock.now());
-            self.count_busy();
-            for event in &events {
-                self.on_event(event);
-            }
-            self.retry_waiting_output();
-            self.finish_wakeup();
+    /// Returns for how long the thread may wait for events. `None`: the worker has drained.
+    fn begin_to_wait(&mut self) -> Option<Duration> {
+        let now = self.host.clock.now();
+        self.io.now = now;
+        if self.host.housekeeping_at <= now {
+            self.retry_accepting();
+            self.housekeeping();
+            self.host.housekeeping_at = now + HOUSEKEEPING;
+        }
+        if self.is_drained(now) {
+            return None;
+        }
+        if !self.io.queued_clients.is_empty() {
+            return Some(Duration::ZERO);
+        }
+        let until = self.next_task(now + IDLE);
+        self.host.sleeps_until = Some(until);
+        // epoll counts milliseconds. Rounded up, so that the task is due when the worker wakes.
+        Some(until.since(now) + Duration::from_micros(999))
+    }
+
+    fn on_events(&mut self, events: &Events) {
+        self.begin_wakeup(self.host.clock.now());
+        self.count_busy();
+        for event in events {
+            self.on_event(event);
+        }
+        self.retry_waiting_output();
+        self.finish_wakeup();
+    }
+
+    fn is_idle(&self) -> bool {
+        self.host.sleeps_until.is_some() && self.drain_until.is_none()
+    }
+
+    /// Makes a wake-up for these answers on the writer's thread. Returns true if that leaves work for the worker's own.
+    fn deliver_for_writer(&mut self, answers: impl Iterator<Item = (u64, Outcome)>) -> bool {
+        self.io.now = self.host.clock.now();
+        self.on_answers(answers);
+        self.finish_wakeup();
+        !self.io.queued_clients.is_empty() || self.host.sleeps_until.is_some_and(|until| self.next_task(until) < until)
+    }
+
+    fn on_answers(&mut self, answers: impl Iterator<Item = (u64, Outcome)>) {
+        for (number, outcome) in answers {
+            self.coordinator.on_call_answered(
+                number,
+                outcome,
+                self.settings.reply_bytes_max,
+                self.io.now,
+                &mut self.io,
+            );
         }
     }
 
-    /// Returns the time until the next task. An idle worker sleeps long.
-    fn sleep(&self, now: Moment, housekeeping_at: Moment) -> Duration {
-        const IDLE: Duration = Duration::from_secs(1);
+    /// Returns the time of the next task, or `latest` if that is earlier.
+    fn next_task(&self, latest: Moment) -> Moment {
         let tasks = [
             self.wakes_at(),
             self.fast_path.as_ref().and_then(WorkerFastPath::wakes_at),
-            self.needs_housekeeping().then_some(housekeeping_at),
+            self.needs_housekeeping().then_some(self.host.housekeeping_at),
         ];
-        let until = tasks.into_iter().flatten().fold(now + IDLE, Moment::min);
-        // epoll counts milliseconds. Rounded up, so that the task is due when the worker wakes.
-        until.since(now) + Duration::from_micros(999)
+        tasks.into_iter().flatten().fold(latest, Moment::min)
     }
 
     fn needs_housekeeping(&self) -> bool {

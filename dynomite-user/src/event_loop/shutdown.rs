@@ -81,7 +81,7 @@ pub(super) impl Worker {
 
     /// Ends every connection so that its client gets all replies, and then the end of the connection: closing a socket with unread
     /// data would reset it.
-    fn close_connections(&mut self) {
+    fn close_connections(&mut self, poll: &mut mio::Poll) {
         let mut open: Vec<Client> = self.io.clients.drain().collect();
         for client in open.iter_mut().filter(|client| client.adoption.may_send_before_closing()) {
             let _ = client.flush(&self.io.registry, &mut self.io.pool);
@@ -104,7 +104,7 @@ pub(super) impl Worker {
                 return;
             }
             // Only to wait: the sockets are read above whatever happens.
-            let _ = self.host.poll.poll(&mut events, Some(LOOK_AGAIN));
+            let _ = poll.poll(&mut events, Some(LOOK_AGAIN));
         }
     }
 }

@@ -68,9 +68,9 @@ impl EndsLog for Thread {
         &mut self.writer
     }
 
-    fn disconnect(&mut self, last: Output) {
-        self.links.send(last.messages, &mut self.writer, self.now);
-        self.surroundings.answer(last.answers);
+    fn disconnect(&mut self, mut last: Output) {
+        self.links.send(&last.messages, &mut self.writer, self.now);
+        self.surroundings.answer(&mut last.answers);
         self.lose_datastore();
         self.links.close_all(&mut self.writer);
     }

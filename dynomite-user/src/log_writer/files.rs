@@ -15,6 +15,7 @@ use dynomite_log::record::{Recovered, Segment};
 use dynomite_log::{FileChange, FilePiece, Vector};
 
 use super::original;
+use super::pipe::write_chain;
 use crate::private_files;
 
 const SYNC_PERIOD: Duration = Duration::from_secs(1);
@@ -233,10 +234,10 @@ impl Files {
         Ok(bytes)
     }
 
-    pub fn apply(&mut self, changes: Vec<(u64, FileChange)>) -> io::Result<()> {
+    pub fn apply(&mut self, changes: &mut Vec<(u64, FileChange)>) -> io::Result<()> {
         self.sync_failure.try_recv().ok().map_or(Ok(()), Err)?;
         let has_changes = !changes.is_empty();
-        changes.into_iter().try_for_each(|(shard, change)| self.change(shard, change))?;
+        changes.drain(..).try_for_each(|(shard, change)| self.change(shard, change))?;
         // The first changes have the new incarnations, so the files need not be known as a copy any longer.
         if has_changes && !std::mem::replace(&mut self.has_new_tag, true) {
             original::tag(&self.directory)?;
@@ -246,9 +247,9 @@ impl Files {
 
     fn change(&mut self, shard: u64, change: FileChange) -> io::Result<()> {
         match change {
-            FileChange::Append(records) => {
+            FileChange::Append(mut records) => {
                 let current = self.shards.get(&shard).and_then(|files| files.current.as_deref());
-                current.map_or(Ok(()), |mut file| file.write_all(&records))
+                current.map_or(Ok(()), |mut file| write_chain(&mut records, &mut file))
             }
             FileChange::Begin(segment) => self.begin(shard, segment),
             FileChange::DeleteAll => self.delete(shard),
@@ -310,7 +311,7 @@ mod tests {
     fn next_error(files: &mut Files) -> Option<io::Error> {
         (0..30_000).find_map(|_| {
             std::thread::sleep(Duration::from_millis(1));
-            files.apply(Vec::new()).err()
+            files.apply(&mut Vec::new()).err()
         })
     }
 

@@ -3,12 +3,13 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex};
 
-use dynomite_base::{Clock, Stats};
+use dynomite_base::{Clock, Stats, lock};
 use dynomite_log::call::{Caller, Failure, Outcome, Submission};
 use dynomite_log::{Limits, NodeFacts, NodeId, Observation, Remainder, Ring, Settings, Status, Vector, Writer};
+use dynomite_proxy::connection::transport::UnixSocket;
 use dynomite_ring::{TokenSet, Topology};
 use dynomite_state::WriteTracker;
 use mio::{Poll, Registry, Waker};
@@ -24,7 +25,7 @@ pub trait Surroundings: Send {
     fn changed_ring(&mut self, next: Option<Arc<Topology>>) -> Option<(NodeId, Ring)>;
     fn limits(&self) -> Limits;
     fn is_willing(&self) -> bool;
-    fn facts(&self) -> NodeFacts;
+    fn facts(&mut self) -> NodeFacts;
     /// Returns true if another process serves for this node.
     fn is_replaced(&self) -> bool;
     /// Returns true while a process that this one has replaced serves clients.
@@ -36,9 +37,12 @@ pub trait Surroundings: Send {
     /// Starts to connect. Returns the stream and the first bytes to send.
     fn dial_node(&self, id: NodeId, attempt: u32) -> Option<(Stream, Vec<u8>)>;
     fn dial_datastore(&mut self) -> io::Result<Stream>;
+    /// Connects to the unix socket of the datastore's process, if the node has found one since the last connection.
+    fn dial_unix_socket(&mut self) -> Option<Stream>;
     /// Returns the commands that log in to the datastore now.
     fn greeting(&self) -> Vec<Vec<u8>>;
-    fn answer(&self, answers: Vec<(Caller, Outcome)>);
+    /// Takes all answers, and passes them to their workers.
+    fn answer(&self, answers: &mut Vec<(Caller, Outcome)>);
     /// Tells the clients that cache these keys to forget them.
     fn invalidate(&self, keys: Arc<[Key]>);
     /// Counts an event in the node's metrics.
@@ -72,6 +76,8 @@ pub struct Inbox {
     commands: Sender<Command>,
     waker: Arc<Waker>,
     station: Arc<Station>,
+    /// The datastore's unix socket. It is no command, because it also counts for a writer that starts later.
+    unix_socket: Arc<Mutex<Option<Arc<UnixSocket>>>>,
 }
 
 impl Inbox {
@@ -80,6 +86,14 @@ impl Inbox {
         if self.commands.send(command).is_ok() {
             let _ = self.waker.wake();
         }
+    }
+
+    pub fn set_unix_socket(&self, socket: Arc<UnixSocket>) {
+        *lock(&self.unix_socket) = Some(socket);
+    }
+
+    pub fn unix_socket(&self) -> Option<Arc<UnixSocket>> {
+        lock(&self.unix_socket).clone()
     }
 
     /// Passes the calls of a worker.
@@ -118,7 +132,7 @@ pub fn prepare() -> io::Result<(Prepared, Inbox)> {
     let (poll, (sender, commands)) = (Poll::new()?, channel());
     let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
     let (registry, station) = (poll.registry().try_clone()?, Arc::<Station>::default());
-    let inbox = Inbox { commands: sender, waker, station: station.clone() };
+    let inbox = Inbox { commands: sender, waker, station: station.clone(), unix_socket: Arc::default() };
     Ok((Prepared { poll, registry, station, commands, parents: Vec::new() }, inbox))
 }
 

@@ -58,10 +58,14 @@ fn preamble(writer: &Writer) -> Vec<u8> {
 }
 
 impl Link {
-    fn flush(&mut self, writer: &mut Writer) -> io::Result<()> {
-        self.pipe.flush()?;
-        while self.pipe.unsent() == 0 && self.outbox.next_piece(&mut self.pipe.outbox) {
-            self.pipe.flush()?;
+    fn flush(&mut self, writer: &mut Writer, now: Moment) -> io::Result<()> {
+        let piece_bytes = self.outbox.piece_bytes();
+        self.outbox.on_carried(self.pipe.flush()?, now);
+        while self.pipe.outbox.is_empty() && self.outbox.next_piece(&mut self.pipe.outbox) {
+            self.outbox.on_carried(self.pipe.flush()?, now);
+        }
+        if self.outbox.piece_bytes() != piece_bytes {
+            self.pipe.stream().limit_unsent(self.outbox.piece_bytes());
         }
         if let Some((peer, load)) = self.peer.zip(self.outbox.changed_load()) {
             writer.set_load(peer, load);
@@ -75,7 +79,7 @@ impl Links {
         let token = Token(FIRST_TOKEN + self.links.vacant_key());
         stream.limit_unsent(PIECE_BYTES);
         if let Ok(mut pipe) = Pipe::new(stream, registry, token, now) {
-            (pipe.outbox, pipe.is_established) = (first, dialled.is_none());
+            (pipe.outbox, pipe.is_established) = (first.into(), dialled.is_none());
             self.links.insert(Link { pipe, outbox: Outbox::default(), dialled, peer: None, since: now });
         }
     }
@@ -140,7 +144,7 @@ impl Links {
         writer.on_bytes(peer);
         let mut used = 0;
         while let Some((envelope, len)) =
-            Envelope::decode(&link.pipe.inbox[used..]).map_err(|_| io::ErrorKind::InvalidData)?
+            Envelope::decode(&link.pipe.inbox()[used..]).map_err(|_| io::ErrorKind::InvalidData)?
         {
             writer.on_message(peer, envelope).map_err(|_| io::ErrorKind::InvalidData)?;
             used += len;
@@ -151,7 +155,7 @@ impl Links {
 
     fn receive_preamble(&mut self, index: usize, writer: &mut Writer, now: Moment) -> io::Result<()> {
         let link = &mut self.links[index];
-        let Some((start, rest)) = link.pipe.inbox.split_at_checked(PREAMBLE.len() + 1) else { return Ok(()) };
+        let Some((start, rest)) = link.pipe.inbox().split_at_checked(PREAMBLE.len() + 1) else { return Ok(()) };
         let Some(id) = rest.first_chunk().map(|id| NodeId(u64::from_le_bytes(*id))) else { return Ok(()) };
         if start != [PREAMBLE, &[VERSION]].concat()
             || id == writer.id()
@@ -162,7 +166,7 @@ impl Links {
         link.pipe.consume(PREAMBLE.len() + 1 + 8);
         let is_dialled_by_first = link.dialled.is_some() == (writer.id() < id);
         if link.dialled.is_some() {
-            link.pipe.outbox.extend_from_slice(&preamble(writer));
+            link.pipe.outbox.tail().extend_from_slice(&preamble(writer));
         }
         if let Some(other) = self.by_peer.get(&id).copied() {
             // If both nodes have dialled at once, both keep the link of the one with the smaller id.
@@ -201,26 +205,26 @@ impl Links {
     }
 
     /// Returns the links that may have bytes without another event.
-    pub fn readable(&self) -> Vec<usize> {
-        self.links
-            .iter()
-            .filter(|(_, link)| link.pipe.is_readable && link.pipe.is_established)
-            .map(|(index, _)| index)
-            .collect()
+    pub fn readable(&self) -> impl Iterator<Item = usize> {
+        self.links.iter().filter(|(_, link)| link.pipe.is_readable && link.pipe.is_established).map(|(index, _)| index)
     }
 
     /// Sends messages. Returns true if a link was closed.
-    pub fn send(&mut self, messages: Vec<(NodeId, Envelope)>, writer: &mut Writer, now: Moment) -> bool {
+    pub fn send(&mut self, messages: &[(NodeId, Envelope)], writer: &mut Writer, now: Moment) -> bool {
         let mut failed = Vec::new();
         for (peer, envelope) in messages {
-            let Some(index) = self.by_peer.get(&peer).copied() else { continue };
+            let Some(index) = self.by_peer.get(peer).copied() else { continue };
             let Link { pipe, outbox, .. } = &mut self.links[index];
-            match pipe.unsent() + outbox.bytes() > UNSENT_MAX {
+            match pipe.outbox.len() + outbox.bytes() > UNSENT_MAX {
                 true => failed.push(index),
-                false => outbox.push(&envelope, writer.version(), pipe.buffer()),
+                false => outbox.push(envelope, writer.version(), &mut pipe.outbox),
             }
         }
-        failed.extend(self.links.iter_mut().filter_map(|(index, link)| link.flush(writer).err().map(|_| index)));
+        for (index, link) in &mut self.links {
+            if (link.pipe.has_unsent() || link.outbox.bytes() > 0) && link.flush(writer, now).is_err() {
+                failed.push(index);
+            }
+        }
         for index in &failed {
             // The last messages of the other end say what it has executed.
             self.on_event(*index, true, writer, now);

@@ -10,7 +10,7 @@ impl Thread {
         let stream = self.surroundings.dial_datastore();
         self.listing = stream.and_then(|stream| Pipe::new(stream, &self.registry, LISTING, self.now)).ok();
         match &mut self.listing {
-            Some(pipe) => pipe.outbox.extend_from_slice(LIST_KEYS),
+            Some(pipe) => pipe.outbox.tail().extend_from_slice(LIST_KEYS),
             None => self.writer.on_listing_lost(),
         }
     }
@@ -18,7 +18,7 @@ impl Thread {
     pub(super) fn read_listing(&mut self) {
         let Some(pipe) = &mut self.listing else { return };
         let read = pipe.read(true, self.now).1.and_then(|()| pipe.flush());
-        match self.writer.on_listing(&pipe.inbox) {
+        match self.writer.on_listing(pipe.inbox()) {
             Some(used) if read.is_ok() => return pipe.consume(used),
             Some(_) => self.writer.on_listing_lost(),
             None => {}

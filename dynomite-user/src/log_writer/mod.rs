@@ -2,6 +2,7 @@
 //! Owns: the order of the output. Records are written before anything that depends on them is sent.
 
 mod alarms;
+mod datastore;
 mod ending;
 mod files;
 mod handle;
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use dynomite_base::{Moment, Stat};
+use dynomite_base::Moment;
 use dynomite_log::record::Recovered;
 use dynomite_log::{EndTimer, Limits, NodeId, Output, Ring, Writer};
 use dynomite_ring::Topology;
@@ -42,9 +43,10 @@ const LISTING: Token = Token(2);
 const ALARM: Token = Token(3);
 /// The interval for dialling, and for looking at the members and at the node's state.
 const MAINTENANCE: Duration = Duration::from_millis(25);
-const DATASTORE_REDIAL: Duration = Duration::from_millis(50);
 /// A log that cannot be written is opened again so often.
 const REOPEN: Duration = Duration::from_secs(1);
+/// A disk with less room counts as having so much. Its failure then names the cause better than a full log would.
+const ROOM_BYTES_MIN: u64 = 16 << 20;
 /// A replica waits so long for its calls and for the other nodes before it ends.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -187,7 +189,7 @@ impl Thread {
         if has_more {
             self.read_datastore(true);
             self.read_listing();
-            for index in self.links.readable() {
+            for index in self.links.readable().collect::<Vec<_>>() {
                 self.links.on_event(index, true, &mut self.writer, self.now);
             }
         }
@@ -195,6 +197,8 @@ impl Thread {
         if self.maintains_at <= self.now {
             self.maintains_at = self.now + MAINTENANCE;
             self.maintain();
+            // The node's own state counts, too, and may have changed.
+            self.surroundings.set_readable(self.is_readable);
         }
         self.end_timer.follow(&mut self.writer, |peer| self.surroundings.is_ending(peer));
         self.writer.advance()
@@ -215,7 +219,7 @@ impl Thread {
         match () {
             () if self.end_timer.is_due(&self.writer) => Step::LogEnds,
             () if self.is_stopping && self.stage == Stage::Closed => Step::NodeStops,
-            () => Step::Next { has_more: has_news || has_replies || !self.links.readable().is_empty() },
+            () => Step::Next { has_more: has_news || has_replies || self.links.readable().next().is_some() },
         }
     }
 
@@ -233,7 +237,7 @@ impl Thread {
                 }
                 Command::Rebuild(answer) => {
                     let has_begun = self.writer.rebuild();
-                    self.surroundings.set_readable(self.writer.is_readable());
+                    self.show_readable();
                     let _ = answer.send(has_begun);
                 }
                 Command::Resolve(answer) => _ = answer.send(self.writer.resolve()),
@@ -274,7 +278,7 @@ impl Thread {
             self.writer.take_place(Some(id));
         }
         self.writer.set_ring(ring);
-        self.surroundings.set_readable(self.writer.is_readable());
+        self.show_readable();
         true
     }
 
@@ -284,7 +288,9 @@ impl Thread {
             self.open();
         }
         let (limits, room) = (self.surroundings.limits(), self.files.as_ref().map_or(u64::MAX, Files::room));
-        self.writer.set_limits(Limits { disk: limits.disk.min(room), ..limits });
+        // The files have all entries of the memory, so a small disk limits both.
+        let memory = limits.memory.min(room.max(ROOM_BYTES_MIN) as usize);
+        self.writer.set_limits(Limits { disk: limits.disk.min(room), memory });
         self.writer.set_willing(self.surroundings.is_willing());
         self.writer.set_facts(self.surroundings.facts());
         self.writer.set_predecessor(self.surroundings.has_predecessor());
@@ -292,18 +298,9 @@ impl Thread {
         if self.claim.is_some() || self.stage == Stage::Closed {
             self.links.maintain(&mut self.writer, &*self.surroundings, &self.registry, self.now);
         }
-        let is_stuck = |pipe: &Pipe| !pipe.is_established && self.now.since(pipe.heard_at) > REOPEN;
-        self.datastore.take_if(|pipe| is_stuck(pipe));
-        if self.datastore.is_none() && self.writer.is_open() && self.dials_datastore_at <= self.now {
-            self.dials_datastore_at = self.now + DATASTORE_REDIAL;
-            self.writer.set_greeting(self.surroundings.greeting());
-            let stream = self.surroundings.dial_datastore();
-            self.datastore = stream.and_then(|stream| Pipe::new(stream, &self.registry, DATASTORE, self.now)).ok();
-        }
+        self.maintain_datastore();
+        dynomite_base::heap::let_shrink();
         self.links.count(&self.options.stats);
-        if let Some(pipe) = &mut self.datastore {
-            pipe.count(&self.options.stats, [Stat::datastore_bytes_in, Stat::datastore_bytes_out]);
-        }
         self.surroundings.show(self.writer.status());
     }
 
@@ -354,34 +351,9 @@ impl Thread {
         self.links.close_all(&mut self.writer);
     }
 
-    fn read_datastore(&mut self, is_closed: bool) {
-        let Some(pipe) = &mut self.datastore else { return };
-        let was_established = pipe.is_established;
-        let (_, read) = pipe.read(is_closed, self.now);
-        if pipe.is_established && !was_established {
-            self.writer.on_datastore_connected();
-        }
-        if !pipe.inbox.is_empty() {
-            let used = self.writer.on_datastore(&pipe.inbox);
-            pipe.consume(used);
-        }
-        let answered = self.tracked.partition_point(|number| *number <= self.writer.batches().1);
-        self.tracked.drain(..answered).for_each(|_| self.options.writes.end());
-        if read.is_err() {
-            self.lose_datastore();
-        }
-    }
-
-    fn lose_datastore(&mut self) {
-        self.datastore.take().into_iter().for_each(Pipe::abort);
-        self.options.writes.lose();
-        self.tracked.clear();
-        self.writer.on_datastore_lost();
-    }
-
     /// Returns true if the writer has got news meanwhile.
     fn perform(&mut self, mut output: Output) -> bool {
-        let written = self.files.as_mut().map_or(Ok(()), |files| files.apply(std::mem::take(&mut output.files)));
+        let written = self.files.as_mut().map_or(Ok(()), |files| files.apply(&mut output.files));
         self.send(written, output)
     }
 
@@ -391,46 +363,53 @@ impl Thread {
             self.fail(&error, output);
             return true;
         }
-        if let Some(files) = &self.files {
-            for (shard, count) in output.older_files.drain(..) {
-                self.writer.on_older_files(shard, &files.read_last(shard, count));
-            }
-            for (shard, piece) in output.pieces.drain(..) {
-                self.writer.on_file_piece(shard, piece, &files.read_piece(shard, piece).unwrap_or_default());
-            }
+        if output.uses_files() {
+            self.read_files(&mut output);
         }
+        if self.is_readable != self.writer.is_readable() {
+            self.show_readable();
+        }
+        self.transmit(output)
+    }
+
+    fn show_readable(&mut self) {
         self.is_readable = self.writer.is_readable();
         self.surroundings.set_readable(self.is_readable);
-        self.transmit(output)
+    }
+
+    /// Takes the rest of an output's work with the files. A node without files drops it.
+    fn read_files(&mut self, output: &mut Output) {
+        output.files.clear();
+        let (older_files, pieces) = (output.older_files.drain(..), output.pieces.drain(..));
+        let Some(files) = &self.files else { return };
+        for (shard, count) in older_files {
+            self.writer.on_older_files(shard, &files.read_last(shard, count));
+        }
+        for (shard, piece) in pieces {
+            self.writer.on_file_piece(shard, piece, &files.read_piece(shard, piece).unwrap_or_default());
+        }
     }
 
     /// Sends the part of an output that needs neither the files nor a change of the node. Returns true if a connection is lost.
     fn transmit(&mut self, mut output: Output) -> bool {
-        let mut is_lost = output.closes_datastore;
-        if let Some(pipe) = self.datastore.as_mut().filter(|_| !is_lost) {
-            let is_counted = !output.to_datastore.is_empty() && self.options.writes.begin(&output.to_datastore, false);
-            self.tracked.extend(is_counted.then(|| self.writer.batches().0));
-            match pipe.outbox.is_empty() {
-                true => pipe.outbox = output.to_datastore,
-                false => pipe.outbox.append(&mut output.to_datastore),
-            }
-            is_lost = pipe.flush().is_err();
+        for observation in output.observations.drain(..) {
+            self.surroundings.observe(observation);
         }
-        if is_lost {
-            self.lose_datastore();
+        // Replies leave first, unless the other replicas have yet to get their entries.
+        if !output.answers.is_empty() && output.messages.iter().all(|(_, envelope)| envelope.is_acknowledgement()) {
+            self.surroundings.answer(&mut output.answers);
         }
-        if output.lists_keys {
-            self.begin_listing();
-        }
-        let has_lost_link = self.links.send(output.messages, &mut self.writer, self.now);
-        output.observations.into_iter().for_each(|observation| self.surroundings.observe(observation));
+        let has_lost_datastore = self.write_datastore(&mut output);
+        let has_lost_link = self.links.send(&output.messages, &mut self.writer, self.now);
+        output.messages.clear();
         if !output.answers.is_empty() {
-            self.surroundings.answer(output.answers);
+            self.surroundings.answer(&mut output.answers);
         }
         if !output.invalidated.is_empty() {
-            self.surroundings.invalidate(output.invalidated.iter().map(|key| Key::from(&key[..])).collect());
+            self.surroundings.invalidate(output.invalidated.drain(..).map(|key| Key::from(&key[..])).collect());
         }
-        is_lost || has_lost_link
+        self.writer.put_back(output);
+        has_lost_datastore || has_lost_link
     }
 }
 

@@ -1,115 +1,168 @@
 //! A connection of the writer with its two buffers.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, IoSlice, Read as _, Write};
+use std::ops::Range;
 
 use dynomite_base::{Moment, Stat, Stats};
+use dynomite_log::Chain;
 use mio::{Interest, Registry, Token};
 
 use crate::net::stream::Stream;
 
-const READ_BYTES: usize = 256 << 10;
+/// A read has at least so much room.
+const READ_BYTES: usize = 32 << 10;
 /// One wake-up reads no more than this from one connection.
 const READ_BYTES_MAX: usize = 4 << 20;
-/// An empty buffer keeps so much memory.
+/// An empty buffer keeps so much memory, and a full one grows by at most so much.
 const KEPT_BYTES: usize = 1 << 20;
+/// The number of parts in one vectored write.
+const SLICES_MAX: usize = 64;
 
 pub struct Pipe {
     stream: Stream,
     pub is_established: bool,
     /// The socket may have more bytes.
     pub is_readable: bool,
-    pub inbox: Vec<u8>,
-    pub outbox: Vec<u8>,
-    written: usize,
+    /// The socket is read into the part of this buffer that follows `unused`.
+    buffer: Vec<u8>,
+    unused: Range<usize>,
+    pub outbox: Chain,
+    awaits_room: bool,
     pub heard_at: Moment,
     /// The bytes that were read and written since `count`.
     traffic: [u64; 2],
 }
 
+/// Writes a chain up to the first error, and takes the written bytes from it.
+#[inline]
+pub fn write_chain(chain: &mut Chain, to: &mut impl Write) -> io::Result<()> {
+    while !chain.is_empty() {
+        let written = match chain.as_slice() {
+            Some(bytes) => to.write(bytes),
+            None => to.write_vectored(&chain.slices().take(SLICES_MAX).map(IoSlice::new).collect::<Vec<_>>()),
+        };
+        match written {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(count) => chain.take_front(count, None),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
 impl Pipe {
     pub fn new(mut stream: Stream, registry: &Registry, token: Token, now: Moment) -> io::Result<Pipe> {
         registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
-        let (inbox, outbox) = Default::default();
         Ok(Pipe {
             stream,
             is_established: false,
             is_readable: true,
-            inbox,
-            outbox,
-            written: 0,
+            buffer: Vec::new(),
+            unused: 0..0,
+            outbox: Chain::default(),
+            awaits_room: true,
             heard_at: now,
             traffic: [0; 2],
         })
     }
 
-    pub fn unsent(&self) -> usize {
-        self.outbox.len() - self.written
+    pub fn stream(&self) -> &Stream {
+        &self.stream
     }
 
-    /// Returns the bytes to send, and how many of them are written.
-    pub fn buffer(&mut self) -> (&mut Vec<u8>, usize) {
-        (&mut self.outbox, self.written)
+    /// Returns the bytes that were read and not consumed.
+    #[inline]
+    pub fn inbox(&self) -> &[u8] {
+        &self.buffer[self.unused.clone()]
     }
 
     /// Continues to connect, and reads. Returns true if bytes have come, and an error for the end of the connection.
     pub fn read(&mut self, is_closed: bool, now: Moment) -> (bool, io::Result<()>) {
-        let before = self.inbox.len();
+        let before = self.unused.len();
         let result = self.fill(is_closed);
-        if self.inbox.len() > before {
+        let count = self.unused.len() - before;
+        if count > 0 {
             self.heard_at = now;
-            self.traffic[0] += (self.inbox.len() - before) as u64;
+            self.traffic[0] += count as u64;
         }
-        (self.inbox.len() > before, result)
+        (count > 0, result)
     }
 
     fn fill(&mut self, is_closed: bool) -> io::Result<()> {
         self.is_established = self.is_established || self.stream.establish()?;
-        let end = self.inbox.len() + READ_BYTES_MAX;
+        let limit = self.unused.len() + READ_BYTES_MAX;
         self.is_readable = self.is_established;
-        SCRATCH.with_borrow_mut(|scratch| {
-            while self.is_readable && self.inbox.len() < end {
-                match self.stream.read(scratch) {
-                    Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                    Ok(count) => {
-                        self.inbox.extend_from_slice(&scratch[..count]);
-                        // After a short read the next bytes cause an event, unless TLS has kept some.
-                        self.is_readable =
-                            count == scratch.len() || is_closed || self.stream.is_encrypted() || self.stream.has_more();
-                    }
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.is_readable = false,
-                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    Err(error) => return Err(error),
-                }
+        while self.is_readable && self.unused.len() < limit {
+            if self.buffer.len() - self.unused.end < READ_BYTES {
+                self.make_room();
             }
-            Ok(())
-        })
-    }
-
-    pub fn consume(&mut self, bytes: usize) {
-        self.inbox.drain(..bytes);
-        if self.inbox.is_empty() {
-            self.inbox.shrink_to(KEPT_BYTES);
-        }
-    }
-
-    pub fn flush(&mut self) -> io::Result<()> {
-        while self.is_established && self.unsent() > 0 {
-            match self.stream.write(&self.outbox[self.written..]) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(count) => (self.written, self.traffic[1]) = (self.written + count, self.traffic[1] + count as u64),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+            match self.stream.read(&mut self.buffer[self.unused.end..]) {
+                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok(count) => {
+                    self.unused.end += count;
+                    // After a short read the next bytes cause an event.
+                    self.is_readable = self.unused.end == self.buffer.len() || is_closed || self.stream.has_more();
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.is_readable = false,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
-        if self.written >= self.unsent() {
-            self.outbox.drain(..std::mem::take(&mut self.written));
-            self.outbox.shrink_to(KEPT_BYTES.max(2 * self.outbox.len()));
-        }
-        if self.is_established && self.stream.has_unsent() {
-            self.stream.flush_encrypted()?;
-        }
         Ok(())
+    }
+
+    fn make_room(&mut self) {
+        if self.unused.start > 0 {
+            self.buffer.copy_within(self.unused.clone(), 0);
+            self.unused = 0..self.unused.len();
+        }
+        let length = self.unused.end + self.unused.end.clamp(READ_BYTES, KEPT_BYTES);
+        self.buffer.resize(length.max(self.buffer.len()), 0);
+    }
+
+    #[inline]
+    pub fn consume(&mut self, bytes: usize) {
+        self.unused.start += bytes;
+        if self.unused.is_empty() {
+            self.unused = 0..0;
+            self.buffer.truncate(KEPT_BYTES);
+            self.buffer.shrink_to(KEPT_BYTES);
+        }
+    }
+
+    #[inline]
+    pub fn has_unsent(&self) -> bool {
+        !self.outbox.is_empty() || self.stream.has_unsent()
+    }
+
+    /// Returns how many bytes the connection has taken.
+    pub fn flush(&mut self) -> io::Result<usize> {
+        if !self.is_established {
+            return Ok(0);
+        }
+        let before = self.outbox.len();
+        let result = write_chain(&mut self.outbox, &mut self.stream);
+        let written = before - self.outbox.len();
+        self.traffic[1] += written as u64;
+        match result {
+            Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
+            _ if self.stream.has_unsent() => self.stream.flush_encrypted().and(Ok(written)),
+            _ => Ok(written),
+        }
+    }
+
+    /// A unix socket reports room whenever its other end has read, which would wake the writer once more for each batch.
+    /// So the connection asks for that event only while it has unsent bytes.
+    #[inline]
+    pub fn follow_unsent(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
+        let awaits_room = self.has_unsent() || !self.is_established;
+        if self.awaits_room == awaits_room || !matches!(self.stream, Stream::Unix(_)) {
+            return Ok(());
+        }
+        self.awaits_room = awaits_room;
+        let interest = if awaits_room { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
+        registry.reregister(&mut self.stream, token, interest)
     }
 
     /// Adds the new traffic to the counters of received and of sent bytes.
@@ -121,8 +174,4 @@ impl Pipe {
     pub fn abort(self) {
         self.stream.forget_unsent();
     }
-}
-
-thread_local! {
-    static SCRATCH: std::cell::RefCell<Vec<u8>> = std::cell::RefCell::new(vec![0; READ_BYTES]);
 }

@@ -11,7 +11,7 @@ use dynomite_log::call::Submission;
 use super::{Stage, Thread, watchdog};
 
 /// A worker does not hold up its other clients for a larger call.
-const CALL_BYTES_MAX: usize = 4096;
+const CALL_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Default)]
 pub struct Station {
@@ -48,8 +48,7 @@ impl Thread {
         self.look_at_clock();
         submissions.drain(..).for_each(|one| self.writer.submit(one));
         let output = self.writer.advance();
-        let needs_files = !(output.files.is_empty() && output.older_files.is_empty() && output.pieces.is_empty());
-        if needs_files || self.writer.is_readable() != self.is_readable {
+        if output.uses_files() || self.writer.is_readable() != self.is_readable {
             self.writer.put_back(output);
             return true;
         }

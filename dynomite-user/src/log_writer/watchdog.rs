@@ -74,14 +74,15 @@ fn serve(shared: &Arc<Station>, writing: &Writing, ended: &Sender<Option<Prepare
         guard.as_mut()?.poll = Some(poll);
         let (mut output, mut written) = (guard.as_mut()?.advance(&events, has_more), Ok(()));
         if let Some(mut files) = guard.as_mut()?.files.take_if(|_| !output.files.is_empty()) {
-            let changes = std::mem::take(&mut output.files);
+            let mut changes = std::mem::take(&mut output.files);
             *lock(writing) = Some((output, LOOKS + changes.iter().map(size_of_change).sum::<usize>() / BYTES_A_LOOK));
             let clock = guard.as_ref()?.options.clock;
             drop(guard);
             let began = clock.now();
-            written = files.apply(changes);
+            written = files.apply(&mut changes);
             let took = clock.now().since(began);
             output = lock(writing).take()?.0;
+            output.files = changes;
             guard = lock(&shared.thread);
             guard.as_mut()?.files = Some(files);
             guard.as_mut()?.writer.on_files_written(took, &mut output);

@@ -275,6 +275,14 @@ impl Write for Stream {
         }
     }
 
+    fn write_vectored(&mut self, parts: &[io::IoSlice<'_>]) -> io::Result<usize> {
+        match self {
+            Stream::Tcp(stream) => stream.write_vectored(parts),
+            Stream::Unix(stream) => stream.write_vectored(parts),
+            _ => self.write(parts.iter().find(|part| !part.is_empty()).map_or(&[], |part| part)),
+        }
+    }
+
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }

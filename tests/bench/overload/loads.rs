@@ -27,7 +27,7 @@ impl Tally {
         for left in (1..=replies).rev() {
             match client.try_reply() {
                 Ok(reply) if reply.is_error() => {
-                    self.add(Tally { good: 0, errors: 1, first_error: Some(reply.text()) })
+                    self.add(Tally { good: 0, errors: 1, first_error: Some(reply.text()) });
                 }
                 Ok(_) => self.good += 1,
                 Err(error) => {

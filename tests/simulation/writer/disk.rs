@@ -43,7 +43,7 @@ impl Disk {
         match change {
             FileChange::Append(records) => {
                 let current = shards.get_mut(&shard).and_then(|files| files.last_mut());
-                current.into_iter().for_each(|file| file.extend_from_slice(&records));
+                current.into_iter().for_each(|file| file.extend(records.slices().flatten()));
             }
             FileChange::Begin(segment) => shards.entry(shard).or_default().push(segment.start),
             FileChange::DeleteAll => _ = shards.remove(&shard),

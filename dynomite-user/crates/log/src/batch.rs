@@ -7,6 +7,9 @@
 //! A write of another replica is left out only if the datastore does not know its command. Otherwise the whole batch waits,
 //! because the log may have the last copy of that write.
 
+mod commands;
+mod long_replies;
+mod reads;
 mod rereads;
 mod script;
 mod sets;
@@ -28,18 +31,30 @@ use dynomite_protocol::resp::state::{EXEC, MULTI};
 use dynomite_protocol::resp::{encode, transaction};
 use dynomite_protocol::{Database, Databases, Flags, Refusal, Request, Scanned, memcache};
 
+use crate::chain::Chain;
 use crate::settings::Names;
+use commands::{Commands, REUSED_BYTES_MAX};
+use long_replies::LongReplies;
 use rereads::Rereads;
 use sets::Sets;
 use stages::{Staged, Stages};
 use texts::{Texts, is_eval};
 
 /// Passes each request to `act`, up to the first invalid one. The first byte tells the protocols apart.
+#[inline]
 pub fn each_request(frames: &[u8], act: impl FnMut(&Request<'_>)) {
     match frames.first() {
-        None | Some(b'*') => _ = transaction::each(frames, act),
+        None => {}
+        Some(b'*') => _ = transaction::each(frames, act),
         Some(_) => memcache::decode::each(frames, act),
     }
+}
+
+/// Returns an empty list with the memory of this one, unless that is large.
+#[inline]
+pub fn reuse<T>(list: &mut Vec<T>) -> Vec<T> {
+    list.clear();
+    if list.capacity() * size_of::<T>() > 4 * REUSED_BYTES_MAX { Vec::new() } else { std::mem::take(list) }
 }
 
 /// Iterates over the complete values at the start of some bytes. Commands are values, too.
@@ -66,7 +81,7 @@ impl<'a> Frames<'a> {
 
 #[derive(Clone, Default)]
 pub struct Batch {
-    commands: Vec<u8>,
+    commands: Commands,
     count: usize,
     databases: Databases,
     /// The database of the next command.
@@ -79,6 +94,8 @@ pub struct Batch {
     requests: Vec<Range<usize>>,
     /// The first command of each request that is a transaction.
     transactions: Vec<usize>,
+    /// The commands that run the scripts of clients.
+    client_scripts: Vec<usize>,
     /// The first command of the marker. Without the marker nothing is executed.
     marker: usize,
     refusals: BTreeMap<usize, Vec<u8>>,
@@ -96,6 +113,9 @@ pub struct Batch {
     /// `Some`: the script has run, and some of its reads are repeated.
     rereads: Option<Box<Rereads>>,
     scanner: ReplyScanner,
+    /// `Some`: the batch was sent without a transaction, and its complete replies have this size so far.
+    read_bytes: Option<usize>,
+    long_replies: Option<Box<LongReplies>>,
     /// The replies that have come so far, counting that to MULTI.
     received: usize,
     /// The errors among them, by the position in what was sent.
@@ -108,6 +128,8 @@ pub enum Progress<'a> {
     Again,
     /// The datastore has executed nothing, and the batch must wait until this error ends.
     Refused(String),
+    /// The datastore has refused a read outside a transaction. Only the transaction shows whom that refusal concerns.
+    NeedsTransaction,
     /// One reply for each command.
     Executed(Cow<'a, [u8]>),
     Broken,
@@ -118,6 +140,7 @@ impl Progress<'_> {
         match self {
             Progress::Incomplete => Progress::Incomplete,
             Progress::Again => Progress::Again,
+            Progress::NeedsTransaction => Progress::NeedsTransaction,
             Progress::Refused(error) => Progress::Refused(error),
             Progress::Executed(replies) => Progress::Executed(replies.into_owned().into()),
             Progress::Broken => Progress::Broken,
@@ -134,6 +157,23 @@ const QUEUED: &[u8] = b"+QUEUED\r\n";
 impl Batch {
     pub fn new(databases: Databases) -> Batch {
         Batch { databases, ..Batch::default() }
+    }
+
+    /// Frees the commands of an executed batch.
+    pub fn forget_commands(&mut self) {
+        self.commands.clear();
+    }
+
+    /// Returns an empty batch with the buffers of this one.
+    #[inline]
+    pub fn reuse(&mut self, databases: Databases) -> Batch {
+        self.commands.clear();
+        Batch {
+            commands: std::mem::take(&mut self.commands),
+            requests: reuse(&mut self.requests),
+            sets: self.sets.reuse(),
+            ..Batch::new(databases)
+        }
     }
 
     /// Lets the next commands work in this database.
@@ -164,7 +204,7 @@ impl Batch {
 
     /// Makes room for requests, for their keys in the marker, and for the rest of the marker.
     pub fn reserve(&mut self, bytes: usize, requests: usize) {
-        self.commands.reserve(bytes + 32 * requests + 512);
+        self.commands.to_mut().reserve(bytes + 32 * requests + 512);
         self.requests.reserve(requests);
     }
 
@@ -180,13 +220,13 @@ impl Batch {
     pub fn push(&mut self, command: &[u8]) {
         self.sets.record(self.count, self.commands.len(), command);
         self.evals += usize::from(is_eval(command));
-        self.commands.extend_from_slice(command);
+        self.commands.to_mut().extend_from_slice(command);
         self.count += 1;
     }
 
     pub fn push_words(&mut self, words: &[&[u8]]) {
         self.evals += usize::from(words[0] == b"EVAL");
-        encode::command(words, &mut self.commands);
+        encode::command(words, self.commands.to_mut());
         self.count += 1;
     }
 
@@ -235,6 +275,10 @@ impl Batch {
         self.transactions.push(first);
     }
 
+    pub fn note_script(&mut self, command: usize) {
+        self.client_scripts.push(command);
+    }
+
     pub fn set_opening(&mut self, words: &[&[u8]]) {
         encode::command(words, self.opening.insert(Vec::new()));
     }
@@ -276,16 +320,17 @@ impl Batch {
     }
 
     /// Returns true if the datastore gets all commands that were pushed, and no others.
-    fn is_sent_as_pushed(&self) -> bool {
+    pub fn is_sent_as_pushed(&self) -> bool {
         self.refusals.is_empty() && self.selections.is_empty()
     }
 
     /// Returns the commands for memcached's driver, which needs no transaction and answers all of them at once.
     pub fn take_commands(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.commands)
+        std::mem::take(self.commands.to_mut())
     }
 
-    pub fn send(&mut self, out: &mut Vec<u8>) {
+    pub fn send(&mut self, chain: &mut Chain) {
+        let out = chain.tail();
         if let Some(rereads) = &self.rereads {
             return out.extend_from_slice(rereads.commands());
         }
@@ -299,6 +344,11 @@ impl Batch {
         }
         if self.is_scripted {
             return script::write(self.sent().map(|(_, command)| command), out);
+        }
+        if is_verbatim && self.sets.joined() == 0 && self.commands.len() > REUSED_BYTES_MAX {
+            out.extend_from_slice(MULTI);
+            chain.share(self.commands.share());
+            return chain.tail().extend_from_slice(EXEC);
         }
         out.reserve(MULTI.len() + self.commands.len() + EXEC.len());
         out.extend_from_slice(MULTI);
@@ -316,6 +366,9 @@ impl Batch {
 
     /// Reads replies. Returns how many bytes it has used.
     pub fn receive<'a>(&mut self, inbox: &'a [u8]) -> (usize, Progress<'a>) {
+        if let Some(end) = self.read_bytes {
+            return self.receive_reads(end, inbox);
+        }
         if let Some(rereads) = &mut self.rereads {
             return rereads.receive(inbox);
         }

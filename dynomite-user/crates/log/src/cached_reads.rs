@@ -22,6 +22,10 @@ pub struct CachedReads {
 }
 
 impl CachedReads {
+    pub fn is_empty(&self) -> bool {
+        self.due.is_empty() && self.in_batch.is_empty()
+    }
+
     pub fn add(&mut self, call: &Call, replies: &[u8], from: NodeId) {
         let mut requests = 0;
         each_request(&call.frames, |_| requests += 1);

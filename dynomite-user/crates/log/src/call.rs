@@ -1,5 +1,5 @@
 //! The interface between the workers and the writer: a call is a run of one client's requests for one shard.
-//! A client has one call in progress for each shard, which keeps its requests in order.
+//! A client has one call in progress for each shard, which keeps its requests in order. Simple runs of several clients share a call.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -69,6 +69,9 @@ pub struct Call {
     /// The number of requests, if the call comes from a worker.
     #[serde(skip)]
     pub requests: u32,
+    /// The number of further clients whose requests the call has. See `Failure::Unshared`.
+    #[serde(skip)]
+    pub sharers: u16,
     /// The arrival of its first request, if the call comes from a worker.
     #[serde(skip)]
     pub started: Option<Moment>,
@@ -83,6 +86,15 @@ impl Call {
     #[inline]
     pub(crate) fn database(&self) -> Database {
         Database::new(self.database).unwrap_or_default()
+    }
+
+    pub(crate) fn clients(&self) -> usize {
+        1 + usize::from(self.sharers)
+    }
+
+    /// Returns true if the call may end as `Failure::Unshared`. The parts of a write would not know that they are repeated.
+    pub(crate) fn may_be_unshared(&self) -> bool {
+        self.sharers > 0 && !(self.is_repeated && self.has_writes)
     }
 
     pub(crate) fn report_turn(&self) {
@@ -217,6 +229,9 @@ pub enum Failure {
     DatastoreUnfit,
     /// The call was not executed, because it has waited in a replica's queue until its deadline.
     Lagging,
+    /// The call was not executed, because the requests of one client would have delayed or failed those of the others. Its
+    /// worker sends a call for each client instead. Since version 9.
+    Unshared,
 }
 
 impl Failure {
@@ -270,7 +285,9 @@ impl Failure {
             Failure::DatastoreUnfit => {
                 "Storage: No datastore of the key is complete and current, so nothing is executed"
             }
-            Failure::Lagging => "Storage: The datastore is busy or lacks earlier writes, so nothing is executed",
+            Failure::Lagging | Failure::Unshared => {
+                "Storage: The datastore is busy or lacks earlier writes, so nothing is executed"
+            }
             Failure::KeyRefused => "Dynomite: The leader's datastore refuses the value of a key; see that node's log",
             Failure::NoDatabase => {
                 "Dynomite: A replica does not serve this database; give all nodes the same `databases`"

@@ -45,6 +45,9 @@ impl Confirmations {
     /// Answers the questions for entries that this node has. `logged` is `None` without a replica.
     #[inline]
     pub fn answer(&mut self, logged: Option<&Vector>, cx: &mut Context) {
+        if self.questions.is_empty() {
+            return;
+        }
         let mut answered = Vec::new();
         self.questions.retain(|(from, entries, at)| {
             let Some(logged) = logged.filter(|logged| logged.includes(entries)) else {

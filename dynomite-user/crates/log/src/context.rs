@@ -1,6 +1,7 @@
 //! The state that the router and the replica of one shard both change, and their output. Code that changes none of it takes the
 //! `View` alone.
 
+use std::collections::VecDeque;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use dynomite_ring::TokenSet;
 
 use crate::cached_reads::CachedReads;
 use crate::call::{Caller, Outcome};
+use crate::chain::Chain;
 use crate::executed::ExecutedCalls;
 use crate::message::{Envelope, Message};
 use crate::observation::Observation;
@@ -32,7 +34,7 @@ pub struct ShardOutput {
     pub segment: Option<Segment>,
     pub pieces: Vec<FilePiece>,
     pub closes_datastore: bool,
-    pub to_datastore: Vec<u8>,
+    pub to_datastore: Chain,
     pub messages: Vec<(NodeId, Envelope)>,
     pub answers: Vec<(Caller, Outcome)>,
     /// Calls that were made for the shard before it was divided, and were not executed.
@@ -63,7 +65,7 @@ pub struct Context {
     pub stamps: Stamps,
     pub random: fastrand::Rng,
     pub out: ShardOutput,
-    pub events: Vec<Event>,
+    pub events: VecDeque<Event>,
     pub counts: Counts,
     pub names: Arc<Names>,
     pub recorder: Recorder,
@@ -93,7 +95,7 @@ impl Context {
             stamps: Stamps::default(),
             random: fastrand::Rng::with_seed(seed),
             out: ShardOutput::default(),
-            events: Vec::new(),
+            events: VecDeque::new(),
             counts: Counts::default(),
             names,
             recorder,

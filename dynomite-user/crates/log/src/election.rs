@@ -9,12 +9,13 @@
 //! - A vote names the entries of other datacenters for which clients have waited, and counts when the candidate has them.
 //!
 //! `docs/internals/log.md` has the safety argument. This file has the state and the follower; `campaign` and `leader` have the
-//! other roles. `succession` passes the lead on, and `thrift` saves messages.
+//! other roles. `voters` changes the voters, `succession` passes the lead on, and `thrift` saves messages.
 
 mod campaign;
 mod leader;
 mod succession;
 mod thrift;
+mod voters;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use std::time::Duration;
 use dynomite_base::Moment;
 
 use crate::context::{Context, Event};
+use crate::delay;
 use crate::entry::{Base, Entry, Term, Voter};
 use crate::message::{Append, Appended, Message};
 use crate::position::{NodeId, Origin, Vector};
@@ -44,7 +46,7 @@ enum Role {
     #[default]
     Follower,
     Candidate(Campaign),
-    Leader(Leadership),
+    Leader(Box<Leadership>),
 }
 
 #[derive(Clone, Default)]
@@ -150,7 +152,7 @@ impl Election {
     }
 
     pub fn voters(&self) -> &[Voter] {
-        let changed = self.proposed.iter().rev().find_map(|entry| entry.decision.as_ref()?.voters.as_ref());
+        let changed = self.proposed.iter().rev().find_map(|entry| entry.decision.as_ref()?.voters.as_deref());
         changed.unwrap_or(&self.base.voters)
     }
 
@@ -165,7 +167,7 @@ impl Election {
 
     /// Returns true if these two are a majority of the voters, and no change of the voters is in progress.
     fn are_majority(&self, pair: [Voter; 2]) -> bool {
-        self.voters().len() <= 3 && self.voters() == self.base.voters && pair.iter().all(|voter| self.counts(*voter))
+        self.voters().len() <= 3 && *self.voters() == *self.base.voters && pair.iter().all(|voter| self.counts(*voter))
     }
 
     fn get_proposed(&self, origin: Origin, number: u64) -> Option<&Arc<Entry>> {
@@ -185,6 +187,16 @@ impl Election {
                 let heard = self.leader.filter(|(_, heard)| view.now.since(*heard) < LEASE);
                 heard.map(|(leader, _)| leader).filter(|leader| view.members.group().any(|id| id == *leader))
             }
+        }
+    }
+
+    /// Returns true if there is a leader, and this replica neither passes the lead on nor may have to change the voters.
+    #[inline]
+    pub fn is_steady(&self, view: &View) -> bool {
+        match &self.role {
+            Role::Leader(own) => own.has_final_voters && own.succession.is_idle(),
+            Role::Follower => self.leaderless_since.is_none() && self.leader(view).is_some(),
+            Role::Candidate(_) => false,
         }
     }
 
@@ -220,7 +232,7 @@ impl Election {
         let (term, last) = self.position(store);
         self.step_down("its log is incomplete");
         self.truncate(0, cx);
-        (self.base.term, self.base.voters) = (term, Vec::new());
+        (self.base.term, self.base.voters) = (term, Default::default());
         last > number
     }
 
@@ -255,18 +267,15 @@ impl Election {
         let Some(decision) = &entry.decision else { return };
         self.base.term = decision.term;
         if let Some(voters) = &decision.voters {
-            self.base.voters = voters.clone();
+            self.base.voters = voters[..].into();
         }
     }
 
     /// The files have this committed entry. The state that they have may be older.
     pub fn note_recovered(&mut self, entry: &Entry) {
         self.note_awaited(entry);
-        if let Some(decision) =
-            entry.decision.as_ref().filter(|one| entry.origin == self.base.stream && one.term >= self.base.term)
-        {
-            self.base.term = decision.term;
-            self.base.voters = decision.voters.clone().unwrap_or_else(|| self.base.voters.clone());
+        if entry.origin == self.base.stream && entry.term() >= Some(self.base.term) {
+            self.note_committed(entry);
         }
     }
 
@@ -318,7 +327,7 @@ impl Election {
         if !self.follow(from, append.term, cx) {
             return;
         }
-        let due = if is_quiet { cx.now + thrift::PERIOD } else { cx.now };
+        let due = if is_quiet { cx.now + delay::SHORT } else { cx.now };
         self.acknowledges_at = Some(self.acknowledges_at.map_or(due, |earlier| earlier.min(due)));
         if self.early.len() == EARLY_MAX {
             self.early.pop_front();
@@ -328,8 +337,12 @@ impl Election {
 
     /// Accepts the appends for which the log has everything that they have seen. Returns true if the log has grown.
     pub fn accept_appends(&mut self, store: &mut Store, cx: &mut Context) -> bool {
+        if self.early.is_empty() {
+            return false;
+        }
         let before = (self.base.stream, self.committed(store));
-        for (from, append) in std::mem::take(&mut self.early) {
+        for unseen in (0..self.early.len()).rev() {
+            let Some((from, append)) = self.early.pop_front() else { break };
             if append.term < self.voted && Rule::Fence.holds() {
                 continue;
             }
@@ -343,7 +356,7 @@ impl Election {
             // that they have seen and that is on a slow link.
             let is_complete = accepted.number >= append.previous.0 + append.entries.len() as u64;
             let is_on_its_way = || {
-                let first = self.early.front().map_or(&append, |(_, first)| first);
+                let first = self.early.get(unseen).map_or(&append, |(_, first)| first);
                 let lacks_seen = |entry: &Arc<Entry>| !has_seen(store, entry, first.base.stream);
                 first.entries.iter().any(lacks_seen) && cx.peers.behind_backlog(cx.now).next().is_some()
             };
@@ -437,10 +450,10 @@ mod tests {
     #[test]
     fn a_fetched_decision_answers_its_call_before_the_replica_follows_that_stream() {
         let (mut cx, mut store) = (Context::new(Settings::default(), NodeId(1), 0), Store::default());
-        let decision = Some(Decision { calls: vec![(7, None)], ..Decision::default() });
+        let decision = Some(Decision { calls: [(7, None)].into(), ..Decision::default() });
         let (seen, effects) = Default::default();
         let entry = Entry { origin: Origin(5), number: 1, micros: 1, shard: 0, seen, decision, effects };
         Election::default().append_received(entry.into(), &mut store, &mut cx);
-        assert!(matches!(cx.events[..], [Event::Decided(7, ..)]));
+        assert!(matches!(cx.events.make_contiguous()[..], [Event::Decided(7, ..)]));
     }
 }

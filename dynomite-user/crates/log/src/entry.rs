@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use crate::effect::Effects;
 use crate::position::{NodeId, Origin, Stamp, Vector};
@@ -30,7 +31,7 @@ pub struct Decision {
     pub voters: Option<Vec<Voter>>,
     /// The calls of other nodes that it contains, with their replies if these are short. So those nodes know the outcome
     /// even if the leader dies.
-    pub calls: Vec<(u64, Option<Bytes>)>,
+    pub calls: SmallVec<[(u64, Option<Bytes>); 1]>,
     /// A client waits until other datacenters have it.
     pub is_awaited_everywhere: bool,
 }
@@ -56,7 +57,7 @@ pub struct Base {
     pub stream: Origin,
     pub term: Term,
     /// It is empty if the voters are unknown.
-    pub voters: Vec<Voter>,
+    pub voters: SmallVec<[Voter; 3]>,
 }
 
 /// The memory of an entry apart from its effects, roughly.

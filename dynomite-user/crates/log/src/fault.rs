@@ -44,6 +44,8 @@ pub struct NodeFacts {
     pub denies_commands: bool,
     /// An operator wants other nodes to lead.
     pub avoids_lead: bool,
+    /// No client reads the datastore directly, subscribes there, or caches its keys.
+    pub has_no_readers: bool,
 }
 
 impl Fault {

@@ -10,11 +10,11 @@
 //! |---|---|
 //! | `position`, `entry`, `store` | the log in memory |
 //! | `clocks`, `stamps` | the time that orders concurrent writes |
-//! | `election` | the leader of a datacenter, and its decisions |
+//! | `election`, `delay` | the leader of a datacenter, its decisions, and how long a follower waits for them |
 //! | `history`, `identity`, `marker`, `phase`, `loss` | whose data count, and what a datastore is good for |
 //! | `dirty`, `stale`, `key_table` | keys that need a copy |
 //! | `shard`, `members`, `peers` | the replicas of one shard |
-//! | `message`, `outbox`, `record`, `encoding`, `version` | the wire and the disk |
+//! | `message`, `outbox`, `record`, `chain`, `encoding`, `version` | the wire and the disk |
 //! | `fault`, `health`, `observation` | what keeps a replica from serving |
 //!
 //! The middle layer serves both datastores. It writes its commands in RESP, and `memcached::operation` lists those it needs.
@@ -39,9 +39,11 @@ mod batch;
 mod cached_reads;
 pub mod call;
 mod census;
+mod chain;
 mod clocks;
 mod context;
 pub mod coverage;
+mod delay;
 mod dirty;
 mod effect;
 mod election;
@@ -88,6 +90,7 @@ mod watches;
 mod writer;
 
 pub use batch::Frames;
+pub use chain::Chain;
 pub use clocks::{Alarms, DIFFERENCE_MAX as CLOCK_DIFFERENCE_MAX};
 pub use effect::{FUNCTIONS, Value};
 pub use fault::NodeFacts;

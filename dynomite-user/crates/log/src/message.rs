@@ -1,6 +1,7 @@
 //! The messages between the writers of two nodes. A message may be lost or come late, and each one is complete in itself.
 //! Owns: their encoding: a length of four bytes, then the message in the format of `postcard`.
 
+mod quote;
 mod report;
 
 use std::sync::Arc;
@@ -9,13 +10,17 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::call::{Call, Outcome};
-use crate::encoding::{LENGTH_BYTES, set_length, split_framed, write_value};
+use crate::chain::Chain;
+use crate::encoding::{
+    LENGTH_BYTES, if_same, read_arc, read_arcs, set_length, split_framed, write_sharing, write_value,
+};
 use crate::entry::{Base, Entry, Term};
 use crate::fault::Fault;
 use crate::key_counts::{Class, KeyCounts};
 use crate::position::{NodeId, Origin, Vector};
 use crate::reduced::Written;
 use crate::version::{Announcement, Version};
+pub(crate) use quote::{Quote, QuotingAppend};
 pub(crate) use report::{Content, FileState, Fitness, History, ReplicaReport, Report};
 
 /// The id of a call whose sender waits for no answer. Earlier releases answer all the same, which the sender ignores.
@@ -44,6 +49,7 @@ pub(crate) enum Message {
     Report(Box<Report>),
     /// Entries in causal order. `more`: they answer a `Fetch`, and the sender has further ones or not.
     Entries {
+        #[serde(deserialize_with = "read_arcs")]
         entries: Vec<Arc<Entry>>,
         more: Option<bool>,
     },
@@ -72,7 +78,8 @@ pub(crate) enum Message {
     /// A call without a receipt is sent only once.
     Call {
         id: u64,
-        call: Box<Call>,
+        #[serde(deserialize_with = "read_arc")]
+        call: Arc<Call>,
         route: Route,
         receipt: Option<Receipt>,
     },
@@ -178,12 +185,27 @@ pub(crate) enum Message {
     /// Asks for `Logged` as soon as the receiver has these entries.
     WantLogged(Vector),
     Logged(Vector),
+    /// `Call`, and its `Call::sharers`.
+    SharedCall {
+        id: u64,
+        #[serde(deserialize_with = "read_arc")]
+        call: Arc<Call>,
+        route: Route,
+        receipt: Option<Receipt>,
+        sharers: u16,
+    },
+    QuotingAppend(Box<QuotingAppend>),
+    /// `FullReport` with `Report::is_unwatched`.
+    UnwatchedReport(Box<Report>, Option<Box<History>>, Option<Fault>),
 }
 
 impl Message {
     /// Returns the first version that has this message.
     pub fn since(&self) -> Version {
         match self {
+            Message::SharedCall { .. } | Message::QuotingAppend(_) | Message::UnwatchedReport(..) => {
+                Version::SHARED_CALLS
+            }
             Message::FullReport(..) | Message::VoteAfter { .. } => Version::HISTORIES,
             Message::Call { route: Route::HomeAfter(_) | Route::Read { .. }, .. } => Version::HISTORIES,
             Message::QuietAppend(_) | Message::WantLogged(_) | Message::Logged(_) => Version::HISTORIES,
@@ -206,6 +228,9 @@ impl Message {
         if version >= Version::HISTORIES {
             let history = report.replica.as_mut().map(|one| Box::new(std::mem::take(&mut one.history)));
             let fault = report.fault.take();
+            if version >= Version::SHARED_CALLS && std::mem::take(&mut report.is_unwatched) {
+                return Message::UnwatchedReport(Box::new(report), history, fault);
+            }
             return Message::FullReport(Box::new(report), history, fault);
         }
         if report.fitness == Fitness::ReadOnly {
@@ -224,9 +249,42 @@ impl Message {
         Message::StampedImages { id, images: images.into_iter().zip(stamps).collect(), taken }
     }
 
-    /// Returns reports of any version as `Report`, images as `Images`, and other messages as they are.
+    /// Returns the form in which this version sends a call, and other messages as they are.
+    pub fn with_sharers(self, version: Version) -> Message {
+        match self {
+            Message::Call { id, call, route, receipt } if call.sharers > 0 && version >= Version::SHARED_CALLS => {
+                Message::SharedCall { id, sharers: call.sharers, call, route, receipt }
+            }
+            other => other,
+        }
+    }
+
+    /// Returns the message's buffer that is the memory of these bytes.
+    fn buffer_of(&self, bytes: &[u8]) -> Option<Bytes> {
+        let among = |entries: &[Arc<Entry>]| entries.iter().find_map(|entry| if_same(&entry.effects, bytes));
+        match self {
+            Message::Entries { entries, .. } => among(entries),
+            Message::Append(append) | Message::QuietAppend(append) => among(&append.entries),
+            Message::Call { call, .. } => if_same(&call.frames, bytes),
+            Message::Answer { outcome: Ok(replies), .. } => if_same(&replies.frames, bytes),
+            Message::Images { images, .. } => images.iter().find_map(|image| if_same(image.dump.as_ref()?, bytes)),
+            _ => None,
+        }
+    }
+
+    /// Returns reports of any version as `Report`, images as `Images`, calls as `Call`, and other messages as they are.
     pub fn received(self) -> Message {
         match self {
+            Message::SharedCall { id, mut call, route, receipt, sharers } => {
+                let own = Arc::make_mut(&mut call);
+                own.sharers = sharers;
+                own.requests = own.clients() as u32;
+                Message::Call { id, call, route, receipt }
+            }
+            Message::UnwatchedReport(mut report, history, fault) => {
+                report.is_unwatched = true;
+                Message::FullReport(report, history, fault).received()
+            }
             Message::FullReport(mut report, history, fault) => {
                 report.replica.iter_mut().zip(history).for_each(|(replica, history)| replica.history = *history);
                 report.fault = fault;
@@ -269,6 +327,7 @@ pub(crate) struct Append {
     pub base: Base,
     /// The number and the term of the decision before `entries`.
     pub previous: (u64, Term),
+    #[serde(deserialize_with = "read_arcs")]
     pub entries: Vec<Arc<Entry>>,
 }
 
@@ -386,12 +445,38 @@ impl Envelope {
         Envelope { from: NodeId(0), to: NodeId(0), shard: 0, micros: 0, message, announcement: None, is_urgent: false }
     }
 
+    /// Returns true if the message only confirms what the sender has logged.
+    pub fn is_acknowledgement(&self) -> bool {
+        matches!(self.message, Message::Appended(_))
+    }
+
     pub fn encode(&self, out: &mut Vec<u8>) {
+        let mut chain = Chain::from(std::mem::take(out));
+        self.write(&mut chain);
+        *out = chain.into_vec();
+    }
+
+    pub(crate) fn write(&self, out: &mut Chain) {
+        let start = out.tail().len();
+        out.tail().extend_from_slice(&[0; LENGTH_BYTES]);
+        let before = out.len();
+        write_sharing(self, &|bytes| self.message.buffer_of(bytes), out);
+        if let Some(announcement) = &self.announcement {
+            write_value(announcement, out.tail());
+        }
+        let body = out.len() - before;
+        set_length(&mut out.tail()[start..], body);
+    }
+
+    /// Appends a `Message::Piece` up to its content, of which the caller adds so many bytes.
+    pub(crate) fn write_piece_head(bytes: usize, out: &mut Vec<u8>) {
         let start = out.len();
-        out.extend_from_slice(&[0; LENGTH_BYTES]);
-        write_value(self, out);
-        self.announcement.iter().for_each(|announcement| write_value(announcement, out));
-        set_length(&mut out[start..]);
+        Envelope::of_link(Message::Piece(Bytes::new())).encode(out);
+        // The last byte is the length of the empty content.
+        out.pop();
+        write_value(&bytes, out);
+        let body = out.len() - start - LENGTH_BYTES + bytes;
+        set_length(&mut out[start..], body);
     }
 
     /// Returns the first message and its length. `None`: it is incomplete.

@@ -4,14 +4,20 @@
 //! A connection holds only a little at a time. Whatever does not fit waits here as a *backlog*, and leaves in pieces. So a vote or
 //! a heartbeat waits for one piece, however large the values before it are.
 
-use std::collections::VecDeque;
+use std::time::Duration;
 
-use crate::message::{Envelope, Message};
+use dynomite_base::Moment;
+
+use crate::chain::Chain;
+use crate::message::Envelope;
 use crate::version::Version;
 
-/// A link of 10 Mbit/s carries a piece in 26 ms. The caller limits the unsent bytes in its socket to the same size.
+/// A piece has the bytes that its link has carried in this time, within the limits below.
+const PIECE_TIME: Duration = Duration::from_millis(20);
+/// A link of 10 Mbit/s carries the smallest piece in 26 ms.
 pub const PIECE_BYTES: usize = 32 << 10;
-/// The backlog at which a link is congested. One large value stays below it.
+const PIECE_BYTES_MAX: usize = 1 << 20;
+/// The backlog at which a link is congested. Its long values are those of the log, and take no further memory.
 const CONGESTED_BYTES: usize = 64 << 20;
 
 /// How much waits for a link.
@@ -27,53 +33,67 @@ pub enum Load {
 
 #[derive(Default)]
 pub struct Outbox {
-    /// Encoded messages, and how much of the first part has left.
-    backlog: VecDeque<Vec<u8>>,
-    sent: usize,
-    bytes: usize,
+    /// Encoded messages.
+    backlog: Chain,
     load: Load,
+    /// The bytes that the connection has taken since `counts_since`, and those of a `PIECE_TIME` before that.
+    carried: usize,
+    carried_before: usize,
+    counts_since: Moment,
 }
 
 impl Outbox {
     /// Returns the size of the backlog.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.backlog.len()
     }
 
-    /// Adds a message to the bytes for the connection, or to the backlog. Of those bytes, `written` have left already.
+    /// Returns the size of a piece. The caller limits the unsent bytes in its socket to the same size.
     #[inline]
-    pub fn push(&mut self, envelope: &Envelope, version: Version, (out, written): (&mut Vec<u8>, usize)) {
-        let start = out.len();
-        envelope.encode(out);
-        let waits = self.bytes > 0 || out.len() - written > PIECE_BYTES;
-        if waits && version >= Version::HISTORIES && !envelope.is_urgent && !envelope.message.is_urgent() {
-            self.bytes += out.len() - start;
-            self.backlog.push_back(if start == 0 { std::mem::take(out) } else { out.split_off(start) });
+    pub fn piece_bytes(&self) -> usize {
+        1 << self.carried_before.clamp(PIECE_BYTES, PIECE_BYTES_MAX).ilog2()
+    }
+
+    /// The connection has taken so many bytes.
+    #[inline]
+    pub fn on_carried(&mut self, bytes: usize, now: Moment) {
+        let passed = now.since(self.counts_since);
+        if passed >= PIECE_TIME {
+            // The socket may still hold one piece, which says nothing about the link.
+            let left = std::mem::take(&mut self.carried).saturating_sub(self.piece_bytes());
+            self.carried_before = (left as f64 * PIECE_TIME.div_duration_f64(passed)) as usize;
+            self.counts_since = now;
+        }
+        self.carried += bytes;
+    }
+
+    /// Adds a message to the unsent bytes of the connection, or to the backlog.
+    #[inline]
+    pub fn push(&mut self, envelope: &Envelope, version: Version, out: &mut Chain) {
+        if version < Version::HISTORIES || envelope.is_urgent || envelope.message.is_urgent() {
+            return envelope.write(out);
+        }
+        let is_first = self.backlog.is_empty();
+        envelope.write(&mut self.backlog);
+        if is_first && out.len() + self.backlog.len() <= self.piece_bytes() {
+            out.append(&mut self.backlog);
         }
     }
 
     /// Appends the next piece. Call this when the connection has taken all earlier bytes. Returns false without a backlog.
-    pub fn next_piece(&mut self, out: &mut Vec<u8>) -> bool {
-        let mut piece = Vec::with_capacity(self.bytes.min(PIECE_BYTES));
-        while let Some(first) = self.backlog.front().filter(|_| piece.len() < PIECE_BYTES) {
-            let end = first.len().min(self.sent + PIECE_BYTES - piece.len());
-            piece.extend_from_slice(&first[self.sent..end]);
-            self.sent = end % first.len();
-            if self.sent == 0 {
-                self.backlog.pop_front();
-            }
+    #[inline]
+    pub fn next_piece(&mut self, out: &mut Chain) -> bool {
+        let bytes = self.backlog.len().min(self.piece_bytes());
+        if bytes > 0 {
+            Envelope::write_piece_head(bytes, out.tail());
+            self.backlog.take_front(bytes, Some(out));
         }
-        self.bytes -= piece.len();
-        let has_any = !piece.is_empty();
-        if has_any {
-            Envelope::of_link(Message::Piece(piece.into())).encode(out);
-        }
-        has_any
+        bytes > 0
     }
 
     /// Returns the load if it has changed since the last call.
     pub fn changed_load(&mut self) -> Option<Load> {
-        let load = match self.bytes {
+        let load = match self.bytes() {
             0 => Load::Free,
             1..CONGESTED_BYTES => Load::Busy,
             _ => Load::Congested,
@@ -85,6 +105,19 @@ impl Outbox {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::message::Message;
+
+    #[test]
+    fn a_piece_follows_the_rate_of_its_link() {
+        let (mut outbox, mut now) = (Outbox::default(), Moment(0));
+        for (bytes_a_milli, piece) in [(1250, PIECE_BYTES), (1 << 20, PIECE_BYTES_MAX), (1250, PIECE_BYTES)] {
+            for _ in 0..50 {
+                now = now + Duration::from_millis(1);
+                outbox.on_carried(bytes_a_milli, now);
+            }
+            assert_eq!(outbox.piece_bytes(), piece);
+        }
+    }
 
     fn decode_all(mut bytes: &[u8]) -> Vec<Message> {
         let next = || Envelope::decode(bytes).unwrap().map(|(one, len)| (one.message, bytes = &bytes[len..]).0);
@@ -97,13 +130,13 @@ mod tests {
         let (ordered, urgent) =
             ([1, 3 * PIECE_BYTES, 2, PIECE_BYTES].map(scan), Message::HandOver { term: Default::default() });
         let send = |version| {
-            let (mut outbox, mut out) = (Outbox::default(), Vec::new());
+            let (mut outbox, mut out) = (Outbox::default(), Chain::default());
             for message in ordered.iter().chain([&urgent]) {
-                outbox.push(&Envelope::of_link(message.clone()), version, (&mut out, 0));
+                outbox.push(&Envelope::of_link(message.clone()), version, &mut out);
             }
             while outbox.next_piece(&mut out) {}
             assert_eq!(outbox.bytes(), 0);
-            decode_all(&out)
+            decode_all(&out.into_vec())
         };
         assert_eq!(send(Version::OLDEST), [&ordered[..], std::slice::from_ref(&urgent)].concat());
         let sent = send(Version::HISTORIES);

@@ -175,6 +175,10 @@ impl Peers {
         self.peers.get(&id).is_some_and(|peer| peer.report.is_gone)
     }
 
+    pub fn is_unwatched(&self, id: NodeId) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.report.is_unwatched)
+    }
+
     pub fn is_deaf(&self, id: NodeId) -> bool {
         self.peers.get(&id).is_some_and(|peer| peer.is_deaf)
     }

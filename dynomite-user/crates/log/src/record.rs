@@ -13,7 +13,8 @@ use bytes::Bytes;
 use dynomite_ring::TokenSet;
 use serde::{Deserialize, Serialize};
 
-use crate::encoding::{LENGTH_BYTES, set_length, split_framed, write_value};
+use crate::chain::{Chain, SHARED_BYTES_MIN};
+use crate::encoding::{LENGTH_BYTES, if_same, set_length, split_framed, write_sharing};
 use crate::entry::{Base, Entry, Term};
 use crate::loss::Loss;
 use crate::marker::Lineage;
@@ -140,13 +141,13 @@ impl Record {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let mut frame = Frame::default();
         frame.push(self);
-        out.extend(frame.finish().unwrap_or_default());
+        out.extend(frame.finish().unwrap_or_default().into_vec());
     }
 }
 
 /// Records that a file gets together or not at all.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Frame(Vec<u8>);
+pub(crate) struct Frame(Chain);
 
 impl Frame {
     pub fn bytes(&self) -> usize {
@@ -154,17 +155,26 @@ impl Frame {
     }
 
     pub fn push(&mut self, record: &Record) {
-        self.0.reserve(if let Record::Entry(entry) | Record::Proposed(entry) = record { entry.bytes() } else { 128 });
-        self.0.resize(self.0.len().max(LENGTH_BYTES), 0);
-        write_value(record, &mut self.0);
+        let entry = if let Record::Entry(entry) | Record::Proposed(entry) = record { Some(entry) } else { None };
+        self.0.tail().reserve(entry.map_or(1, |entry| entry.bytes().min(SHARED_BYTES_MIN)));
+        if self.0.is_empty() {
+            self.0.tail().extend([0; LENGTH_BYTES]);
+        }
+        write_sharing(record, &|bytes| if_same(&entry?.effects, bytes), &mut self.0);
     }
 
-    /// `None`: the frame has no record.
-    pub fn finish(self) -> Option<Vec<u8>> {
-        let mut bytes = Some(self.0).filter(|bytes| !bytes.is_empty())?;
-        set_length(&mut bytes);
-        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
-        Some(bytes)
+    /// Takes the records so far as a frame. `None`: there is no record.
+    #[inline]
+    pub fn finish(&mut self) -> Option<Chain> {
+        let body = self.0.len().checked_sub(LENGTH_BYTES)?;
+        let mut frame = std::mem::take(&mut self.0);
+        set_length(frame.tail(), body);
+        let mut checksum = crc32fast::Hasher::new();
+        for slice in frame.slices() {
+            checksum.update(slice);
+        }
+        frame.tail().extend(checksum.finalize().to_le_bytes());
+        Some(frame)
     }
 
     /// Returns true if the bytes end before the end of their first frame.
@@ -405,7 +415,7 @@ mod tests {
     fn a_cut_frame_leaves_none_of_its_records() {
         let mut frame = Frame::default();
         ["a", "b"].into_iter().for_each(|key| frame.push(&Record::Dirty(key.into(), Some(Trouble::Tainted))));
-        let file = [HEADER, &frame.finish().unwrap()].concat();
+        let file = [HEADER, &frame.finish().unwrap().into_vec()].concat();
         for len in HEADER.len()..=file.len() {
             let mut recovered = Recovered::default();
             recovered.read(&file[..len]).unwrap();
@@ -434,7 +444,7 @@ mod tests {
         file[HEADER.len() + 15] ^= 1;
         recovered.read(&file).unwrap();
         assert!(recovered.is_damaged && recovered.entries.is_empty());
-        assert_eq!(Recovered::default().read(b"dynomite log 5\nrecords"), Err(NewerFormat));
+        assert_eq!(Recovered::default().read(b"dynomite log 6\nrecords"), Err(NewerFormat));
         assert_eq!([Version::OLDEST, Version::NEWEST].map(header), [HEADER, b"dynomite log 4\n"]);
     }
 }

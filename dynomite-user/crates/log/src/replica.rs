@@ -15,6 +15,8 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `steady` | the steps that a healthy request needs |
+//! | `quotes` | finds the values of a decision that a follower has already |
 //! | `batches`, `flight`, `session`, `pace`, `batch_limit` | plans a batch, handles its replies, and chooses its time and size |
 //! | `apply`, `restores`, `steps` | the commands for entries and images of other replicas, and their replies |
 //! | `job`, `execute`, `markers` | the other parts of a batch: calls, and the marker |
@@ -55,6 +57,7 @@ mod losses;
 mod markers;
 mod open_keys;
 mod pace;
+mod quotes;
 mod readings;
 mod rebuild;
 mod recent_reads;
@@ -67,6 +70,7 @@ mod retirement;
 mod service;
 mod session;
 mod source;
+mod steady;
 mod steps;
 mod streams;
 mod truncation;
@@ -91,7 +95,6 @@ use crate::observation::UnconfirmedWrites;
 use crate::phase::{Phase, Stop};
 use crate::position::{NodeId, Origin, Vector};
 use crate::reduced::Reduced;
-use crate::rules::invariant;
 use crate::scan::START;
 use crate::store::Store;
 use crate::view::View;
@@ -250,20 +253,15 @@ impl Replica {
         self.take_void(cx);
     }
 
-    /// Accepts what has arrived, and does what the election needs. The order of the steps matters:
-    ///
-    /// 1. Entries come before decisions, which wait for the entries that they have seen.
-    /// 2. Void decisions taint their keys before the leader is told whether this replica is clean.
-    /// 3. Replies leave only after that, when the fate of their decisions is known.
-    pub fn advance(&mut self, cx: &mut Context) {
+    /// Does what `serve` does, and looks at everything that a fault or a change may require.
+    pub fn review(&mut self, cx: &mut Context) {
         self.retire_if_due(cx);
         if self.phase.is_deleting() {
             return;
         }
         self.mend_early_expiry(cx);
         self.report_suspects(cx);
-        self.accept_entries(cx);
-        while self.election.accept_appends(&mut self.store, cx) && self.accept_entries(cx) {}
+        self.accept_arrivals(cx);
         self.continue_fetch(cx);
         self.advance_audit(cx);
         let fitness = self.fitness(cx);
@@ -275,22 +273,19 @@ impl Replica {
         if !self.session.flight().is_some_and(flight::Flight::decides) {
             self.election.change_voters(&self.store, cx);
         }
+        self.election.review_voters(cx);
         self.election.advance(self.demand(cx.now), &mut self.store, cx);
         if self.election.led_term().is_some() {
             let fitness = if self.lags(cx) { fitness.min(Fitness::Behind) } else { fitness };
             let is_writing = self.session.flight().is_some_and(|flight| flight.decides() || flight.has_writes);
             self.election.hand_over(fitness, is_writing, &self.store, cx);
         }
-        self.take_void(cx);
-        let is_clean = self.is_clean();
-        self.election.acknowledge(is_clean, cx);
-        self.release_held(cx);
+        self.confirm(cx);
         self.give_up_decisions(cx);
         self.reduce_if_due(cx);
         self.continue_rebuild(cx);
         self.ask_for_keys(cx);
         self.time_untainted(cx.now);
-        invariant!(self.store.logged().includes(&self.applied), "a datastore gets only entries that the log has");
     }
 
     /// The way to this node is new, or its datastore is back, so an earlier question or its answer may be lost.

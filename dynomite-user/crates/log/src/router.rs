@@ -16,6 +16,7 @@ mod task;
 mod waits;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_base::Moment;
@@ -36,7 +37,7 @@ use crate::version::Version;
 use acknowledged::Acknowledged;
 use choice::{Choice, choose};
 use resting::Resting;
-use task::{Blocking, Sender, State, Task};
+use task::{Blocking, Sender, State, Task, Tasks};
 pub use waits::ends_a_wait;
 
 /// Calls that wait are routed again so often.
@@ -46,7 +47,7 @@ pub const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\
 
 #[derive(Clone, Default)]
 pub struct Router {
-    tasks: BTreeMap<u64, Task>,
+    tasks: Tasks,
     last_task: u64,
     /// Each task up to `last_examined` is either in `active`, which may still have tasks that have ended, or in `resting`.
     last_examined: u64,
@@ -55,7 +56,7 @@ pub struct Router {
     /// The tasks in the states `Sent` and `Applying`.
     sent: BTreeMap<u64, u64>,
     applying: Vec<u64>,
-    /// The receivers and ids of the calls that can be repeated. It may still have calls that have ended.
+    /// The receivers and ids of the writes that can be repeated. It may still have calls that have ended.
     repeatable: BTreeSet<(NodeId, u64)>,
     /// The tasks of other nodes' blocking commands, by their senders and ids.
     waits: BTreeMap<(NodeId, u64), u64>,
@@ -103,7 +104,7 @@ impl Router {
         let blocked =
             std::iter::successors(first_from(NodeId(0)), move |last| first_from(NodeId(last.0.checked_add(1)?)));
         let active = self.active.iter().filter_map(|number| self.tasks.get(number));
-        let tasks = active.chain(self.tasks.range(self.last_examined + 1..).map(|(_, task)| task));
+        let tasks = active.chain(self.tasks.after(self.last_examined).map(|(_, task)| task));
         tasks.filter_map(|task| if let Sender::Node(id, _) = task.sender { Some(id) } else { None }).chain(blocked)
     }
 
@@ -129,13 +130,13 @@ impl Router {
     }
 
     pub fn submit(&mut self, caller: Caller, call: Call, replica: Option<&Replica>, cx: &mut Context) {
-        self.open(Sender::Worker(caller), call, None, replica, cx);
+        self.open(Sender::Worker(caller), call.into(), None, replica, cx);
     }
 
     fn open(
         &mut self,
         sender: Sender,
-        mut call: Call,
+        mut call: Arc<Call>,
         route: Option<Route>,
         replica: Option<&Replica>,
         cx: &mut Context,
@@ -144,13 +145,15 @@ impl Router {
             Some(Route::Read { term, after, reader }) => (Some(Route::Final { term, after }), Some(reader)),
             route => (route, None),
         };
-        let texts = std::mem::take(&mut call.scripts);
-        if !texts.is_empty() && digests(&call).iter().any(|digest| cx.recorder.find(digest).is_none()) {
-            texts.iter().for_each(|text| _ = cx.recorder.remember(text));
+        if !call.scripts.is_empty() {
+            let texts = std::mem::take(&mut Arc::make_mut(&mut call).scripts);
+            if digests(&call).iter().any(|digest| cx.recorder.find(digest).is_none()) {
+                texts.iter().for_each(|text| _ = cx.recorder.remember(text));
+            }
         }
         let wait = call.wait.filter(|_| !matches!(route, Some(Route::Final { .. })));
         let until = |millis| cx.now + Duration::from_millis(millis);
-        let blocking = wait.map(|wait| Blocking { until: wait.millis.map(until), ..Blocking::default() });
+        let blocking = wait.map(|wait| Box::new(Blocking { until: wait.millis.map(until), ..Blocking::default() }));
         let (deadline, state) = (until(call.timeout.into()), State::Waiting(Failure::NoReplica));
         self.last_task += 1;
         if let (Sender::Node(node, id), Some(_)) = (sender, &blocking) {
@@ -160,10 +163,11 @@ impl Router {
             self.clients.insert((wait.client, self.last_task));
         }
         let is_routed_here = !matches!(route, Some(Route::Final { .. }));
-        let contested = if is_routed_here { self.find_contested(&call, replica, cx) } else { Vec::new() };
+        let contested =
+            if is_routed_here && !cx.waiters.is_empty() { self.find_contested(&call, replica, cx) } else { Vec::new() };
         let task = Task {
             stopwatch: Stopwatch::start(Lap { at: call.started.unwrap_or(cx.now), ..cx.lap() }),
-            call: call.into(),
+            call,
             contested,
             sender,
             route,
@@ -249,6 +253,11 @@ impl Router {
                 return task.state = State::Waiting(failure);
             }
             Choice::Refuse => return self.finish(number, Err(Failure::NoReplica), Vector::default(), cx),
+            Choice::Final(..) | Choice::Home(_)
+                if task.call.may_be_unshared() && cx.version < Version::SHARED_CALLS =>
+            {
+                return self.finish(number, Err(Failure::Unshared), Vector::default(), cx);
+            }
             Choice::Bounce => return self.bounce(number, cx),
             Choice::Execute(term) => {
                 let caller = match (&task.route, task.sender) {
@@ -283,7 +292,7 @@ impl Router {
 
     fn numbers(&self, cx: &mut Context, selects: impl Fn(&Task) -> bool) -> Vec<u64> {
         cx.counts.calls_examined += self.tasks.len() as u64;
-        self.tasks.iter().filter(|(_, task)| selects(task)).map(|(number, _)| *number).collect()
+        self.tasks.after(0).filter(|(_, task)| selects(task)).map(|(number, _)| *number).collect()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -331,10 +340,18 @@ impl Router {
     }
 
     /// Handles the replica's events, and the calls whose time has come.
+    #[inline]
     pub fn advance(&mut self, replica: Option<&mut Replica>, cx: &mut Context) {
-        for event in std::mem::take(&mut cx.events) {
+        while let Some(event) = cx.events.pop_front() {
             self.on_event(event, replica.as_deref(), cx);
         }
+        let has_waiting = !(self.behind_batch.is_empty() && self.yielding.is_empty() && self.applying.is_empty());
+        if has_waiting || self.retries_at <= cx.now || !cx.waiters.woken.is_empty() {
+            self.continue_waiting(replica, cx);
+        }
+    }
+
+    fn continue_waiting(&mut self, replica: Option<&mut Replica>, cx: &mut Context) {
         let mut behind_batch = std::mem::take(&mut self.behind_batch);
         behind_batch.sort_unstable();
         behind_batch.dedup();

@@ -117,6 +117,8 @@ pub enum Rule {
 thread_local! {
     /// The rule that the writers of this thread leave out.
     pub static WITHOUT: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) };
+    /// The writers of this thread run each skipped review on a copy of its shard, and compare the results.
+    pub static COMPARES_REVIEWS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
 impl Rule {

@@ -6,6 +6,8 @@
 //! Each report lists the owners in its sender's ring and the holders that the sender has heard. Every listed node
 //! counts as a replica, so an election that needs all replicas includes the previous owners.
 
+mod serve;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +32,8 @@ use crate::status::{Counts, Impairment};
 const BUSY_PERIOD: Duration = Duration::from_millis(10);
 /// A node without a replica asks the replicas for their reports until so long after its last call.
 const USED_FOR: Duration = Duration::from_secs(10);
+/// A replica counts as watched until so long after its last waiter.
+const WATCHED_FOR: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub struct Shard {
@@ -38,16 +42,27 @@ pub struct Shard {
     pub replica: Option<Replica>,
     /// When `advance` must be called.
     pub wakes_at: Moment,
+    /// The replica was steady after the last step, and only routine events have come since. See `serve`.
+    is_steady: bool,
     monitor: Monitor,
     owners: Vec<NodeId>,
     used_until: Moment,
     /// The same for WAIT, which counts the replicas of all datacenters.
     counts_until: Moment,
+    /// A blocking command or a WAIT has waited for this replica a moment ago, and another one is likely.
+    watched_until: Moment,
     confirmations: Confirmations,
     reports: u64,
     reports_at: Moment,
-    /// The fitness and `is_gone` of the last report. A change is reported at once.
-    reported: (Fitness, bool),
+    reported: Standing,
+}
+
+/// The part of a report whose change is reported at once.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Standing {
+    fitness: Fitness,
+    is_gone: bool,
+    is_unwatched: bool,
 }
 
 impl Shard {
@@ -59,10 +74,12 @@ impl Shard {
             router,
             replica,
             wakes_at,
+            is_steady: false,
             monitor,
             owners,
             used_until,
             counts_until,
+            watched_until: Moment(0),
             confirmations,
             reports,
             reports_at,
@@ -104,7 +121,7 @@ impl Shard {
         self.drop_replica();
         self.open(Recovered::default());
         self.replica.iter_mut().for_each(|replica| replica.begin_at(floor, &mut self.cx));
-        self.wakes_at = Moment(0);
+        self.require_review();
     }
 
     /// The replica ends as if the process had died. Returns false if there was none.
@@ -135,6 +152,7 @@ impl Shard {
     }
 
     pub fn submit(&mut self, caller: Caller, mut call: Call) {
+        self.wakes_at = Moment(0);
         if self.replica.is_none() && self.used_until <= self.cx.now {
             (self.cx.view.asks_since, self.reports_at) = (self.cx.now, self.cx.now);
         }
@@ -208,16 +226,30 @@ impl Shard {
 
     /// Handles a message that has come on the link to `through`.
     pub fn on_message(&mut self, through: NodeId, envelope: Envelope) {
+        self.wakes_at = Moment(0);
+        self.is_steady &= through == envelope.from && self.is_routine(&envelope.message);
         let (cx, from) = (&mut self.cx, envelope.from);
         cx.view.peers.hear(through, true, cx.view.now);
         let was_reachable = cx.peers.report(from, cx.now).is_some();
-        cx.view.peers.hear(from, false, cx.view.now);
+        if from != through {
+            cx.view.peers.hear(from, false, cx.view.now);
+        }
         cx.see(envelope.micros);
         match envelope.message {
             Message::Report(report) if cx.peers.has_newer_report(from, &report) => {}
             Message::Report(report) => self.on_report(from, *report, was_reachable),
-            Message::WantLogged(entries) => self.confirmations.on_question(from, entries, cx.now),
+            Message::WantLogged(entries) => {
+                self.watched_until = cx.now + WATCHED_FOR;
+                self.confirmations.on_question(from, entries, cx.now);
+            }
             Message::Logged(entries) => self.confirmations.on_answer(from, entries, cx.now),
+            Message::QuotingAppend(short) => {
+                if let Some(replica) = &mut self.replica
+                    && let Some(append) = short.complete(|id| self.router.sent_frames(id))
+                {
+                    replica.on_message(from, append, cx);
+                }
+            }
             Message::Goodbye => {
                 cx.view.peers.set_unable(from);
                 self.router.on_message(from, Message::Goodbye, self.replica.as_ref(), cx);
@@ -273,7 +305,8 @@ impl Shard {
         }
     }
 
-    pub fn advance(&mut self) {
+    /// Does what `serve` does, and everything that a fault, a change or the time may require.
+    fn review(&mut self) {
         let is_due = self.reports_at <= self.cx.now;
         if is_due {
             self.find_members();
@@ -285,38 +318,35 @@ impl Shard {
                 cx.stamps.renew_if_ahead(&cx.view);
                 replica.tick(cx);
             }
-            replica.advance(cx);
+            replica.review(cx);
         }
         self.router.advance(self.replica.as_mut(), cx);
-        let (mut is_urgent, mut collects_until) = (false, None);
-        if let Some(replica) = &mut self.replica {
-            if cx.seals && self.router.is_quiet() {
-                replica.seal_if_due(cx);
-            }
-            if !self.router.needs_batch() && cx.waiters.is_empty() {
-                collects_until = replica.collects_until(cx.now);
-            }
-            if !cx.out.closes_datastore && collects_until.is_none() {
-                replica.send_batch(&mut self.router.jobs, cx);
-            }
-            replica.save(cx);
-            is_urgent = replica.take_urgent_report();
+        if cx.seals
+            && self.router.is_quiet()
+            && let Some(replica) = &mut self.replica
+        {
+            replica.seal_if_due(cx);
         }
-        self.confirmations.answer(self.replica.as_ref().map(|replica| replica.store().logged()), cx);
-        // The batch may have returned jobs, and entries may count as applied without one.
-        self.router.advance(self.replica.as_mut(), cx);
-        if is_due || is_urgent || (self.fitness(), self.is_gone()) != self.reported {
+        let collects_until = self.execute(Replica::send_batch);
+        self.save();
+        let is_urgent = self.replica.as_mut().is_some_and(Replica::take_urgent_report);
+        if is_due || is_urgent || self.standing() != self.reported {
             self.send_reports();
         }
         let is_busy = self.replica.as_ref().is_some_and(|replica| replica.is_unsettled(&self.cx));
-        let soon = collects_until.or(is_busy.then_some(self.cx.now + BUSY_PERIOD));
-        let sends_at = self.replica.as_ref().and_then(|replica| replica.election().sends_at());
-        self.wakes_at =
-            [self.router.wakes_at(), soon, sends_at].into_iter().flatten().fold(self.reports_at, Moment::min);
+        self.sleep(collects_until.or(is_busy.then_some(self.cx.now + BUSY_PERIOD)));
     }
 
-    fn fitness(&self) -> Fitness {
-        self.replica.as_ref().map_or(Fitness::Unable, |replica| replica.fitness(&self.cx))
+    fn standing(&self) -> Standing {
+        Standing {
+            fitness: self.replica.as_ref().map_or(Fitness::Unable, |replica| replica.fitness(&self.cx)),
+            is_gone: self.is_gone(),
+            is_unwatched: self.is_unwatched(),
+        }
+    }
+
+    fn is_unwatched(&self) -> bool {
+        self.cx.facts.has_no_readers && self.watched_until <= self.cx.now
     }
 
     fn find_fault(&mut self) -> Option<Fault> {
@@ -342,7 +372,7 @@ impl Shard {
 
     pub fn send_reports(&mut self) {
         self.cx.view.fault = self.find_fault();
-        (self.reports_at, self.reported) = (self.cx.now + REPORT_PERIOD, (self.fitness(), self.is_gone()));
+        (self.reports_at, self.reported) = (self.cx.now + REPORT_PERIOD, self.standing());
         let asked = self.asked();
         let asking: Vec<NodeId> = self.cx.peers.asking(self.cx.now).filter(|id| !asked.contains(id)).collect();
         asked.into_iter().for_each(|id| self.send_report(id, true));
@@ -352,7 +382,7 @@ impl Shard {
     /// A report goes on the direct link, so that the receiver notices when that works again, and also through a relay.
     fn send_report(&mut self, to: NodeId, asks: bool) {
         self.reports += 1;
-        let (fitness, is_gone, cx) = (self.fitness(), self.is_gone(), &mut self.cx);
+        let (Standing { fitness, is_gone, is_unwatched }, cx) = (self.standing(), &mut self.cx);
         let own = self.replica.as_ref().filter(|_| !is_gone);
         let mut replica = own.filter(|_| cx.members.is_replica(to)).map(|own| own.report(cx));
         if let Some(replica) = &mut replica {
@@ -376,6 +406,7 @@ impl Shard {
             hears: heard.filter(|_| cx.members.is_replica(to)).collect(),
             replica,
             fault: cx.fault,
+            is_unwatched,
         };
         let report = Message::report(report, cx.version);
         if let Some(relay) = cx.peers.next_hop(to, cx.now).filter(|hop| *hop != to) {

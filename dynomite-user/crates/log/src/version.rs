@@ -27,7 +27,9 @@ impl Version {
     pub const OLDEST: Version = Version(7);
     /// Reports name the history of a replica, and votes and calls name the entries that they depend on.
     pub const HISTORIES: Version = Version(8);
-    pub const NEWEST: Version = Version::HISTORIES;
+    /// Clients share calls, appends quote calls, and reports say whether a replica has readers.
+    pub const SHARED_CALLS: Version = Version(9);
+    pub const NEWEST: Version = Version::SHARED_CALLS;
 
     pub const fn number(self) -> u8 {
         self.0
@@ -87,6 +89,11 @@ impl Negotiation {
 
     pub fn in_use(&self) -> Version {
         self.uses
+    }
+
+    /// Returns true until the cluster uses the newest version that this node reads.
+    pub fn is_changing(&self) -> bool {
+        self.uses < self.reads
     }
 
     pub fn set_predecessor(&mut self, has_predecessor: bool) {
@@ -187,7 +194,7 @@ mod tests {
 
     #[test]
     fn a_cluster_raises_its_version_only_when_every_member_is_ready() {
-        assert_eq!(check(&LINKS, |_| {}), [8; 4]);
+        assert_eq!(check(&LINKS, |_| {}), [9; 4]);
         assert_eq!(check(&LINKS, |nodes| nodes[3].0 = Negotiation::new(Version::OLDEST)), [7; 4]);
         assert_eq!(check(&LINKS, |nodes| nodes[3].0.set_predecessor(true)), [7; 4]);
         assert_eq!(check(&[(0, 1), (0, 2)], |_| {}), [7; 4]);
@@ -205,7 +212,7 @@ mod tests {
             nodes[0].0.adopt(Version::NEWEST);
             nodes[3].0 = Negotiation::new(Version::OLDEST);
         };
-        assert_eq!(check(&LINKS, change), [8, 8, 8, 7]);
+        assert_eq!(check(&LINKS, change), [9, 9, 9, 7]);
         let mut node = Negotiation::new(Version::NEWEST);
         node.on_link(NodeId(1));
         assert!(node.understands(NodeId(1)));

@@ -25,6 +25,7 @@ mod ending;
 mod lifecycle;
 mod links;
 mod memcached;
+mod output;
 mod partition;
 mod scatter;
 mod versions;
@@ -33,19 +34,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use dynomite_base::{Moment, Stage};
 use smallvec::SmallVec;
 
-use crate::call::{Caller, Outcome};
 use crate::context::Context;
 use crate::fault::NodeFacts;
 use crate::members::Ring;
 use crate::memcached::Driver;
-use crate::message::Envelope;
 use crate::observation::Observation;
 use crate::position::NodeId;
-use crate::record::{FilePiece, Segment};
+use crate::record::FilePiece;
 use crate::replica::Replica;
 use crate::settings::{Limits, Settings};
 use crate::shard::Shard;
@@ -53,36 +51,8 @@ use crate::status::{Impairment, Status};
 use crate::version::{Negotiation, Version};
 use crate::view::View;
 pub use ending::{EndTimer, EndsLog};
-
-/// The work that a writer leaves to its caller. **The files must be written before anything else is sent.**
-#[derive(Debug, Default)]
-pub struct Output {
-    /// Each change with the id of its shard, in order.
-    pub files: Vec<(u64, FileChange)>,
-    /// Read so many last files of these shards, also those that a start leaves out, and call `Writer::on_older_files` for each.
-    pub older_files: Vec<(u64, usize)>,
-    pub pieces: Vec<(u64, FilePiece)>,
-    /// Close the connection to the datastore, and call `Writer::on_datastore_lost`.
-    pub closes_datastore: bool,
-    pub to_datastore: Vec<u8>,
-    /// Send `memcached::LIST_KEYS` on a new connection to the datastore, which replaces the last such one. See `Writer::on_listing`.
-    pub lists_keys: bool,
-    /// Each with the node to whose link it is written.
-    pub messages: Vec<(NodeId, Envelope)>,
-    pub answers: Vec<(Caller, Outcome)>,
-    /// Keys, without their databases, that clients must not cache although the datastore reports no change of them.
-    pub invalidated: Vec<Bytes>,
-    pub observations: Vec<Observation>,
-}
-
-/// Each shard has files of its own.
-#[derive(Debug)]
-pub enum FileChange {
-    /// Bytes for the end of the current file.
-    Append(Vec<u8>),
-    Begin(Segment),
-    DeleteAll,
-}
+use output::move_all;
+pub use output::{FileChange, Output};
 
 type ShardIds = SmallVec<[u64; 8]>;
 
@@ -136,7 +106,7 @@ impl Writer {
         self.cx.view.set_time(now, wall_micros);
         for shard in self.shards.values_mut() {
             if shard.cx.view.set_time(now, wall_micros) {
-                shard.wakes_at = Moment(0);
+                shard.require_review();
             }
         }
     }
@@ -211,20 +181,26 @@ impl Writer {
     /// Passes an event to every shard.
     fn each(&mut self, mut act: impl FnMut(&mut Shard)) {
         for shard in self.shards.values_mut() {
-            shard.wakes_at = Moment(0);
+            shard.require_review();
             act(shard);
         }
     }
 
-    /// Returns a shard for an event.
+    /// Returns a shard for an event that is not routine.
     fn woken(&mut self, id: u64) -> Option<&mut Shard> {
         let shard = self.shards.get_mut(&id)?;
-        shard.wakes_at = Moment(0);
+        shard.require_review();
         Some(shard)
     }
 
     fn ids(&self, selects: impl Fn(&Shard) -> bool) -> ShardIds {
-        self.shards.iter().filter(|(_, shard)| selects(shard)).map(|(id, _)| *id).collect()
+        let mut ids = ShardIds::new();
+        for (id, shard) in &self.shards {
+            if selects(shard) {
+                ids.push(*id);
+            }
+        }
+        ids
     }
 
     fn replicas(&self) -> impl Iterator<Item = (&Replica, &Context)> + Clone {
@@ -280,38 +256,66 @@ impl Writer {
     pub fn advance(&mut self) -> Output {
         self.repartition();
         let now = self.cx.now;
+        let mut has_reviewed = false;
         for id in self.ids(|shard| shard.wakes_at <= now) {
-            self.shards.get_mut(&id).into_iter().for_each(Shard::advance);
+            let is_reviewed = self.shards.get_mut(&id).is_some_and(Shard::advance);
             self.collect(id);
-            self.forget_if_done(id);
+            if is_reviewed {
+                self.forget_if_done(id);
+                has_reviewed = true;
+            }
         }
-        self.advance_censuses();
+        if !self.censuses.is_empty() {
+            self.advance_censuses();
+        }
         self.ask_for_positions();
         self.send_to_memcached();
         self.tell_ending();
         self.tell_acceptance();
-        self.take_output()
+        // A new link or another ring makes every shard review.
+        if has_reviewed || self.shards.is_empty() || self.versions.is_changing() {
+            self.negotiate();
+        } else if !self.out.messages.is_empty() {
+            self.introduce_shards();
+        }
+        std::mem::take(&mut self.out)
     }
 
-    /// The caller cannot perform the output of the last `advance` now, so the next one returns it again.
+    /// Takes back the output of the last `advance`, without the parts that the caller has performed. The next `advance`
+    /// returns the rest again, and uses the same buffers.
+    #[inline]
     pub fn put_back(&mut self, output: Output) {
-        self.out = output;
+        let newer = std::mem::replace(&mut self.out, output);
+        if !newer.is_empty() {
+            self.out.append(newer);
+        }
     }
 
     /// Moves the output of a shard to that of the writer.
     fn collect(&mut self, id: u64) {
-        let Some(shard) = self.shards.get_mut(&id) else { return };
-        let mut out = std::mem::take(&mut shard.cx.out);
-        self.out.files.extend(out.records.finish().map(|frame| (id, FileChange::Append(frame))));
-        self.out.files.extend(out.segment.map(|segment| (id, FileChange::Begin(segment))));
-        self.out.pieces.extend(out.pieces.into_iter().map(|piece| (id, piece)));
-        self.out.closes_datastore |= out.closes_datastore;
-        self.send_to_datastore(Some(id), out.to_datastore);
-        self.out.messages.append(&mut out.messages);
-        self.out.invalidated.append(&mut out.invalidated);
-        self.out.observations.append(&mut out.observations);
-        out.answers.into_iter().for_each(|(caller, outcome)| self.on_answer(caller, Some(outcome)));
-        out.moved.into_iter().for_each(|(caller, is_repeated)| self.on_moved(caller, is_repeated));
+        let Some(Shard { cx: Context { out, .. }, .. }) = self.shards.get_mut(&id) else { return };
+        if let Some(frame) = out.records.finish() {
+            self.out.files.push((id, FileChange::Append(frame)));
+        }
+        if out.segment.is_some() || !out.pieces.is_empty() {
+            self.out.files.extend(out.segment.take().map(|segment| (id, FileChange::Begin(segment))));
+            self.out.pieces.extend(out.pieces.drain(..).map(|piece| (id, piece)));
+        }
+        self.out.closes_datastore |= std::mem::take(&mut out.closes_datastore);
+        self.datastore.send(Some(id), &mut out.to_datastore, self.memcached.as_deref_mut(), &mut self.out);
+        move_all(&mut out.messages, &mut self.out.messages);
+        move_all(&mut out.invalidated, &mut self.out.invalidated);
+        move_all(&mut out.observations, &mut self.out.observations);
+        if self.calls.are_whole() && out.moved.is_empty() {
+            return move_all(&mut out.answers, &mut self.out.answers);
+        }
+        let moved = std::mem::take(&mut out.moved);
+        for (caller, outcome) in std::mem::take(&mut out.answers) {
+            self.on_answer(caller, Some(outcome));
+        }
+        for (caller, is_repeated) in moved {
+            self.on_moved(caller, is_repeated);
+        }
     }
 
     fn collect_all(&mut self) {
@@ -332,10 +336,14 @@ impl Writer {
 
     /// Returns true if clients may read this node's datastore.
     pub fn is_readable(&self) -> bool {
-        let mut replicas = self.read_replicas().peekable();
-        self.partition.has_own_tokens
-            && replicas.peek().is_some()
-            && replicas.all(|(replica, cx)| replica.is_readable(cx))
+        let mut has_replica = false;
+        for (replica, cx) in self.read_replicas() {
+            if !replica.is_readable(cx) {
+                return false;
+            }
+            has_replica = true;
+        }
+        has_replica && self.partition.has_own_tokens
     }
 
     pub fn status(&self) -> Status {

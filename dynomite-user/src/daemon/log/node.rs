@@ -3,13 +3,14 @@
 use std::io;
 use std::sync::Arc;
 
-use dynomite_base::{Address, ConfiguredAddress, lock};
+use dynomite_base::{Address, ConfiguredAddress, Stat, lock};
 use dynomite_log::call::{Caller, Outcome};
-use dynomite_log::{Limits, NodeFacts, NodeId, Observation, Remainder, Ring, Status};
+use dynomite_log::{Frames, Limits, NodeFacts, NodeId, Observation, Remainder, Ring, Status};
 use dynomite_mode::NodeOfLog;
 use dynomite_protocol::Key;
 use dynomite_proxy::connection::peers::member;
 use dynomite_proxy::connection::perform::IoSettings;
+use dynomite_proxy::connection::transport::UnixSocket;
 use dynomite_ring::{ConsistencyLevel, Topology};
 use dynomite_state::PeerStatus;
 use dynomite_state::caching::CacheNews;
@@ -22,18 +23,40 @@ use crate::event_loop::ControlMessage;
 use crate::log_writer::Surroundings;
 use crate::net::stream::Stream;
 
+/// The writer itself delivers so many replies of this size to an idle worker's clients. Further ones would hold up the log.
+const DELIVERED_REPLIES_MAX: usize = 4;
+const DELIVERED_BYTES_MAX: usize = 16 << 10;
+/// A datastore counts as read until so many calls of `facts` after its last direct read, which is about a second.
+const READ_FOR_LOOKS: u32 = 40;
+
 pub struct ConnectedNode {
     cluster: Arc<Cluster>,
     node: NodeOfLog,
     io: IoSettings,
     has_dialled: bool,
+    /// The unix socket that was tried since the last connection over TCP.
+    tried_socket: Option<Arc<UnixSocket>>,
+    /// The workers' count of reads at the datastore, and for how many looks it has been the same.
+    direct_reads: (u64, u32),
     metrics: WriterMetrics,
 }
 
 impl ConnectedNode {
     pub fn new(cluster: Arc<Cluster>, node: NodeOfLog, io: IoSettings) -> ConnectedNode {
         let metrics = WriterMetrics::new(cluster.registry.log(), cluster.config.datacenter.clone());
-        ConnectedNode { cluster, node, io, has_dialled: false, metrics }
+        ConnectedNode { cluster, node, io, has_dialled: false, tried_socket: None, direct_reads: (0, 0), metrics }
+    }
+
+    /// Returns true if clients use the datastore past the log. No worker counts the reads that the kernel serves.
+    fn look_for_readers(&mut self) -> bool {
+        let Cluster { registry, control, .. } = &*self.cluster;
+        let reads = registry.total(Stat::read_requests).wrapping_sub(registry.log().get(Stat::read_requests));
+        let (before, looks) = self.direct_reads;
+        self.direct_reads = (reads, if reads == before { looks.saturating_add(1) } else { 0 });
+        self.direct_reads.1 < READ_FOR_LOOKS
+            || control.switches.read_consistency() == ConsistencyLevel::DcOne
+            || registry.total(Stat::datastore_own_connections) > 0
+            || control.caching.scope().is_some()
     }
 }
 
@@ -41,16 +64,26 @@ fn peer_of(cluster: &Cluster, node: &NodeOfLog, id: NodeId) -> Option<Arc<PeerSt
     node.member(id).and_then(|member| cluster.peer_registry.find(&member.host, member.port))
 }
 
-pub fn answer(cluster: &Cluster, mut answers: Vec<(Caller, Outcome)>) {
-    for (caller, outcome) in answers.extract_if(.., |(caller, _)| caller.worker == own_keys::WORKER) {
-        if let Some((_, waiter)) = lock(&cluster.news.own_call).take_if(|(number, _)| *number == caller.number) {
-            let _ = waiter.send(outcome);
-        }
-    }
+/// Takes all answers, and passes them to their callers.
+pub fn answer(cluster: &Cluster, answers: &mut Vec<(Caller, Outcome)>) {
+    let all = answers.iter().flat_map(|(_, outcome)| outcome);
+    let may_deliver = answers.iter().all(|(_, outcome)| outcome.is_ok())
+        && all.clone().map(|replies| replies.frames.len()).sum::<usize>() <= DELIVERED_BYTES_MAX
+        && all.flat_map(|replies| Frames(&replies.frames)).nth(DELIVERED_REPLIES_MAX).is_none();
     while let Some(worker) = answers.first().map(|(caller, _)| caller.worker) {
         let own = answers.extract_if(.., |(caller, _)| caller.worker == worker);
-        let own = own.map(|(caller, outcome)| (caller.number, outcome)).collect();
-        cluster.workers[worker as usize].send(ControlMessage::Answers(own));
+        let own = own.map(|(caller, outcome)| (caller.number, outcome));
+        if worker == own_keys::WORKER {
+            for (number, outcome) in own {
+                if let Some((_, waiter)) = lock(&cluster.news.own_call).take_if(|(awaited, _)| *awaited == number) {
+                    let _ = waiter.send(outcome);
+                }
+            }
+        } else if may_deliver {
+            cluster.workers[worker as usize].deliver(own);
+        } else {
+            cluster.workers[worker as usize].send(ControlMessage::Answers(own.collect()));
+        }
     }
 }
 
@@ -74,12 +107,14 @@ impl Surroundings for ConnectedNode {
         self.node.is_willing()
     }
 
-    fn facts(&self) -> NodeFacts {
+    fn facts(&mut self) -> NodeFacts {
+        let has_no_readers = !self.look_for_readers();
         let (switches, datastore) = (&self.cluster.control.switches, &self.cluster.control.datastore);
         NodeFacts {
             needs_leader: [switches.read_consistency(), switches.write_consistency()] != [ConsistencyLevel::DcOne; 2],
             denies_commands: !datastore.missing_commands().required.is_empty(),
             avoids_lead: !switches.leads(),
+            has_no_readers,
         }
     }
 
@@ -116,6 +151,7 @@ impl Surroundings for ConnectedNode {
     }
 
     fn dial_datastore(&mut self) -> io::Result<Stream> {
+        self.tried_socket = None;
         // The name may lead to another address after a failure.
         if let (true, ConfiguredAddress::Tcp(name)) =
             (std::mem::replace(&mut self.has_dialled, true), &self.cluster.config.datastore.address)
@@ -126,11 +162,19 @@ impl Surroundings for ConnectedNode {
         with_tls(stream, self.io.datastore_tls.as_deref())
     }
 
+    fn dial_unix_socket(&mut self) -> Option<Stream> {
+        let socket = self.cluster.log.as_ref()?.unix_socket()?;
+        if self.io.datastore != Address::Tcp(socket.instead_of) || self.tried_socket.as_ref() == Some(&socket) {
+            return None;
+        }
+        Stream::dial_process(self.tried_socket.insert(socket)).ok()
+    }
+
     fn greeting(&self) -> Vec<Vec<u8>> {
         crate::daemon::workers::greeting(&self.cluster.config)
     }
 
-    fn answer(&self, answers: Vec<(Caller, Outcome)>) {
+    fn answer(&self, answers: &mut Vec<(Caller, Outcome)>) {
         answer(&self.cluster, answers);
     }
 

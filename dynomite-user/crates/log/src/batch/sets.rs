@@ -4,7 +4,8 @@ use std::ops::Range;
 
 use dynomite_protocol::resp::encode;
 
-use super::Frames;
+use super::{Frames, reuse};
+use crate::chain::SHARED_BYTES_MIN;
 
 const HEAD: &[u8] = b"*3\r\n$3\r\nSET\r\n";
 
@@ -19,10 +20,16 @@ pub struct Sets {
 }
 
 impl Sets {
+    pub fn reuse(&mut self) -> Sets {
+        Sets { all: reuse(&mut self.all), joined: 0 }
+    }
+
     /// Records a command that has this position and begins at this byte, if it is such a SET.
     #[inline]
     pub fn record(&mut self, position: usize, start: usize, command: &[u8]) {
-        if command.starts_with(HEAD) || command.starts_with(b"*3\r\n$3\r\nset\r\n") {
+        let is_set = command.starts_with(HEAD) || command.starts_with(b"*3\r\n$3\r\nset\r\n");
+        // The copy of a long value would cost more than its own command.
+        if is_set && command.len() < SHARED_BYTES_MIN {
             self.joined += usize::from(self.all.last().is_some_and(|(last, _)| last + 1 == position));
             self.all.push((position, start + HEAD.len()..start + command.len()));
         }
@@ -31,6 +38,12 @@ impl Sets {
     /// Returns how many commands fewer the datastore gets.
     pub fn joined(&self) -> usize {
         self.joined
+    }
+
+    /// Returns true for a SET that follows another one, and so has no reply of its own.
+    pub fn is_joined(&self, position: usize) -> bool {
+        let found = self.all.binary_search_by_key(&position, |(at, _)| *at);
+        found.is_ok_and(|index| index > 0 && self.all[index - 1].0 + 1 == position)
     }
 
     fn runs(&self) -> impl Iterator<Item = &[Set]> {

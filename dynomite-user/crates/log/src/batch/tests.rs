@@ -4,18 +4,18 @@ use super::*;
 
 /// Returns what is sent after the datastore has refused the first of two effects, and has queued the marker.
 fn after_refusal(error: &str) -> Result<String, String> {
-    let (mut batch, mut out) = (Batch::default(), Vec::new());
+    let (mut batch, mut out) = (Batch::default(), Chain::default());
     ["first", "second"].iter().for_each(|key| batch.push_words(&[b"INCR", key.as_bytes()]));
     batch.end_effects();
     batch.begin_marker();
     batch.push_words(&[b"SET", b"marker", b"1"]);
-    batch.send(&mut Vec::new());
+    batch.send(&mut Chain::default());
     match batch.receive(format!("+OK\r\n-{error}\r\n+QUEUED\r\n+QUEUED\r\n-EXECABORT\r\n").as_bytes()).1 {
         Progress::Again => batch.send(&mut out),
         Progress::Refused(error) => return Err(error),
         _ => panic!("{error} has not ended the batch"),
     }
-    Ok(String::from_utf8(out).unwrap())
+    Ok(String::from_utf8(out.into_vec()).unwrap())
 }
 
 fn line(frame: &[u8]) -> String {
@@ -32,9 +32,9 @@ fn consecutive_sets_are_one_command_until_the_datastore_refuses_any() {
         batch.push(&command);
     }
     let send = |batch: &mut Batch| {
-        let mut out = Vec::new();
+        let mut out = Chain::default();
         batch.send(&mut out);
-        Frames(&out).map(line).collect::<Vec<_>>().join(";")
+        Frames(out.tail()).map(line).collect::<Vec<_>>().join(";")
     };
     let frames = |text: &str| text.replace(' ', "\r\n").replace("+Q", "+QUEUED").into_bytes();
     assert_eq!(send(&mut batch), "MULTI;SET a 1;INCR a;MSET b 2 c 3 b 4;SET d 5 GET;MSET e 6 f 7;PING;EXEC");
@@ -48,18 +48,18 @@ fn consecutive_sets_are_one_command_until_the_datastore_refuses_any() {
 
 #[test]
 fn a_change_of_the_database_has_no_reply_and_is_never_left_out() {
-    let (mut batch, mut out) = (Batch::new(Databases { first: 2, count: 2 }), Vec::new());
+    let (mut batch, mut out) = (Batch::new(Databases { first: 2, count: 2 }), Chain::default());
     batch.select(Database::new(1).unwrap());
     ["first", "second"].iter().for_each(|key| batch.push_words(&[b"INCR", key.as_bytes()]));
     batch.begin_marker();
     batch.push_words(&[b"PING"]);
-    batch.send(&mut Vec::new());
+    batch.send(&mut Chain::default());
     let refused = batch.receive(b"+OK\r\n-NOPERM db\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n-EXECABORT\r\n").1;
     assert!(matches!(refused, Progress::Refused(error) if error == "NOPERM db"));
-    batch.send(&mut Vec::new());
+    batch.send(&mut Chain::default());
     batch.receive(b"+OK\r\n+QUEUED\r\n-NOPERM key\r\n+QUEUED\r\n+QUEUED\r\n-EXECABORT\r\n");
     batch.send(&mut out);
-    assert_eq!(Frames(&out).map(line).collect::<Vec<_>>(), ["MULTI", "SELECT 3", "INCR second", "PING", "EXEC"]);
+    assert_eq!(Frames(out.tail()).map(line).collect::<Vec<_>>(), ["MULTI", "SELECT 3", "INCR second", "PING", "EXEC"]);
     let executed = batch.receive(b"+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n+OK\r\n:1\r\n+PONG\r\n").1;
     assert!(matches!(executed, Progress::Executed(replies) if *replies == *b"-NOPERM key\r\n:1\r\n+PONG\r\n"));
 }
@@ -79,12 +79,34 @@ fn a_transaction_has_the_text_of_an_own_script_once_also_after_a_refusal() {
     ["a", "b", "c"].iter().for_each(|key| batch.push_ended([key.as_bytes(), b"1", b"2", b"0"]));
     batch.begin_marker();
     let send = |batch: &mut Batch| {
-        let mut out = Vec::new();
+        let mut out = Chain::default();
         batch.send(&mut out);
         let word = |frame, at| String::from_utf8_lossy(Arguments::of(frame).nth(at).unwrap_or_default());
-        Frames(&out).map(|frame| word(frame, 0) + " " + word(frame, 4)).collect::<String>()
+        Frames(out.tail()).map(|frame| word(frame, 0) + " " + word(frame, 4)).collect::<String>()
     };
     assert_eq!(send(&mut batch), "MULTI EVAL aEVALSHA bEVALSHA cEXEC ");
     batch.receive(b"+OK\r\n-NOPERM key\r\n+QUEUED\r\n+QUEUED\r\n-EXECABORT\r\n");
     assert_eq!(send(&mut batch), "MULTI EVAL bEVALSHA cEXEC ");
+}
+
+#[test]
+fn reads_need_a_transaction_only_after_a_refusal() {
+    let receive = |replies: &[u8]| {
+        let mut batch = Batch::default();
+        batch.push_words(&[b"GET", b"key"]);
+        batch.push_words(&[b"DBSIZE"]);
+        batch.send_reads(&mut Chain::default());
+        for end in 1..replies.len() {
+            assert!(matches!(batch.receive(&replies[..end]), (0, Progress::Incomplete)));
+        }
+        let (used, progress) = batch.receive(replies);
+        assert_eq!(used, replies.len());
+        progress.into_owned()
+    };
+    for replies in [&b"$5\r\nvalue\r\n:1\r\n"[..], b"-WRONGTYPE list\r\n:1\r\n"] {
+        assert!(matches!(receive(replies), Progress::Executed(all) if all == replies));
+    }
+    for replies in [&b"-BUSY script\r\n:1\r\n"[..], b"$-1\r\n-ERR unknown command\r\n"] {
+        assert!(matches!(receive(replies), Progress::NeedsTransaction));
+    }
 }

@@ -139,7 +139,7 @@ impl Election {
         }
         // No other replica can win without this one's vote, so its proposed decisions can no longer become void.
         self.commit_to(u64::MAX, store, cx);
-        self.base = Base { stream: Origin::random(&mut cx.random), term: self.base.term, voters: Vec::new() };
+        self.base = Base { stream: Origin::random(&mut cx.random), term: self.base.term, voters: Default::default() };
         self.lead(Some(electors), store, cx);
     }
 

@@ -1,16 +1,17 @@
-//! The leader: it proposes decisions, counts confirmations, and changes the voters.
+//! The leader: it proposes decisions, and counts their confirmations.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
+use smallvec::SmallVec;
 
 use super::succession::Succession;
-use super::thrift::{Demand, Thrift};
+use super::thrift::{Demand, Progress, Thrift};
 use super::{Election, LEASE, Role};
 use crate::context::Context;
 use crate::entry::{Decision, Entry, Term, Voter};
-use crate::message::{Append, Appended, Content, Message};
+use crate::message::{Append, Appended, Message, Quote};
 use crate::peers::REPORT_PERIOD;
 use crate::position::{NodeId, Origin, Vector};
 use crate::rules::{Rule, invariant};
@@ -24,7 +25,7 @@ const OPEN_BYTES_MAX: usize = 2 << 20;
 #[derive(Clone)]
 pub(super) struct Leadership {
     /// The number of the term's first decision.
-    opening: u64,
+    pub(super) opening: u64,
     /// The read index: a majority that acknowledges a round shows that this replica still led when the round began.
     round: u64,
     confirmed_round: u64,
@@ -35,21 +36,30 @@ pub(super) struct Leadership {
     pub(super) followers: BTreeMap<NodeId, Follower>,
     thrift: Thrift,
     /// The voters that this leader has removed, and that an owner is to replace.
-    vacancies: usize,
+    pub(super) vacancies: usize,
+    /// The voters are exactly the owners, as far as this leader knows their incarnations.
+    pub(super) has_final_voters: bool,
+    /// A follower has answered or lacks a message, or a decision was proposed, since the last `advance`.
+    has_news: bool,
+    has_proposed: bool,
+    /// The demand of that `advance`.
+    demand: Demand,
+    /// The quotes for the last proposed decision, each with its receiver.
+    quotes: Vec<(NodeId, Quote)>,
 }
 
 #[derive(Clone, Default)]
 pub(super) struct Follower {
     pub(super) origin: Origin,
     /// The last round that it has acknowledged in an append, and the last one in a `Heartbeat`.
-    round: u64,
+    pub(super) round: u64,
     heartbeat: u64,
     pub(super) number: u64,
     clean: u64,
     /// The last decision, commit and round that were sent.
     sent: (u64, u64, u64),
     /// The last decision that was sent before the previous heartbeat.
-    due: u64,
+    pub(super) due: u64,
     /// A decision and a later round. A link keeps its order, so the decision is lost if only the round is acknowledged.
     expected: (u64, u64),
 }
@@ -80,14 +90,16 @@ impl Leadership {
     /// A follower has answered as this incarnation.
     fn follower_as(&mut self, id: NodeId, origin: Origin) -> &mut Follower {
         let follower = self.followers.entry(id).or_default();
+        self.has_news = true;
         if follower.origin != origin {
+            self.has_final_voters = false;
             *follower = Follower { origin, round: 0, heartbeat: 0, number: 0, clean: 0, ..*follower };
         }
         follower
     }
 
     /// Returns the follower that is this voter, under the id with which it has confirmed last.
-    fn follower_for(&self, voter: Voter) -> Option<(NodeId, &Follower)> {
+    pub(super) fn follower_for(&self, voter: Voter) -> Option<(NodeId, &Follower)> {
         let same = self.followers.iter().filter(|(id, follower)| voter.is(Voter(**id, follower.origin)));
         same.map(|(id, follower)| (*id, follower)).max_by_key(|(_, follower)| (follower.round, follower.number))
     }
@@ -95,7 +107,7 @@ impl Leadership {
 
 impl Election {
     /// Returns true if the leader counts as this voter. It has all decisions, so it may stand for its earlier incarnation.
-    fn stands_for(&self, voter: Voter, view: &View) -> bool {
+    pub(super) fn stands_for(&self, voter: Voter, view: &View) -> bool {
         voter.1 == self.origin || voter.0 == view.id && self.voters().iter().all(|one| one.1 != self.origin)
     }
 
@@ -107,7 +119,7 @@ impl Election {
         invariant!(voters.is_none() || self.position(store).1 == 0, "a unanimous election begins a new stream");
         tracing::info!("this node leads its shard in term {}", self.voted.0);
         cx.counts.terms_won += 1;
-        self.role = Role::Leader(Leadership {
+        self.role = Role::Leader(Box::new(Leadership {
             opening: self.position(store).1 + 1,
             round: 0,
             confirmed_round: 0,
@@ -118,11 +130,16 @@ impl Election {
             followers: BTreeMap::new(),
             thrift: Thrift::default(),
             vacancies: 0,
-        });
+            has_final_voters: false,
+            has_news: true,
+            has_proposed: false,
+            demand: Demand::Light,
+            quotes: Vec::new(),
+        }));
         self.propose_empty(voters, store, cx);
     }
 
-    fn propose_empty(&mut self, voters: Option<Vec<Voter>>, store: &Store, cx: &mut Context) {
+    pub(super) fn propose_empty(&mut self, voters: Option<Vec<Voter>>, store: &Store, cx: &mut Context) {
         let (origin, number) = (self.base.stream, self.position(store).1 + 1);
         let mut seen = store.logged().clone();
         seen.set(origin, number - 1);
@@ -145,6 +162,30 @@ impl Election {
             "only the leader of a term proposes in it"
         );
         self.push(entry.into(), store, cx);
+        if let Role::Leader(own) = &mut self.role {
+            own.has_news = true;
+            own.has_proposed = true;
+            own.quotes.clear();
+        }
+    }
+
+    /// The first append of the last proposed decision leaves these values out.
+    pub fn set_quotes(&mut self, quotes: Vec<(NodeId, Quote)>) {
+        if let Role::Leader(own) = &mut self.role {
+            own.quotes = quotes;
+        }
+    }
+
+    /// Returns true if `advance` has work, provided that the members and the ways to them are as before.
+    #[inline]
+    pub fn has_work(&self, demand: Demand, now: Moment) -> bool {
+        let Role::Leader(own) = &self.role else { return false };
+        own.has_news
+            || own.needs_round
+            || own.thrift.sends_at().is_some()
+            || own.demand != demand
+            || now.since(own.round_at) >= REPORT_PERIOD
+            || now.since(own.has_majority_at) > LEASE
     }
 
     /// Returns true if the leader has committed the decisions of all earlier terms, and is not about to hand over.
@@ -229,7 +270,11 @@ impl Election {
             Some((_, follower)) => (follower.round.max(follower.heartbeat), follower.number),
             None => (0, 0),
         };
-        let (mut rounds, mut numbers): (Vec<u64>, Vec<u64>) = self.voters().iter().map(reached).unzip();
+        let [mut rounds, mut numbers]: [SmallVec<[u64; 8]>; 2] = Default::default();
+        for (round, number) in self.voters().iter().map(reached) {
+            rounds.push(round);
+            numbers.push(number);
+        }
         rounds.sort_unstable();
         numbers.sort_unstable();
         let at = rounds.len().saturating_sub(1) / 2;
@@ -240,6 +285,14 @@ impl Election {
     /// Commits what a majority has confirmed, and sends the news to the followers.
     pub fn advance(&mut self, demand: Demand, store: &mut Store, cx: &mut Context) {
         let Role::Leader(own) = &mut self.role else { return };
+        // No reply waits for this commit, so its record can share a write with the next proposal. The timer bounds the wait.
+        let has_timer = own.thrift.sends_at().is_some_and(|at| cx.now < at);
+        if demand == Demand::Delivered && has_timer && !own.has_proposed && !own.needs_round {
+            return;
+        }
+        own.has_news = false;
+        own.has_proposed = false;
+        own.demand = demand;
         let is_heartbeat = cx.now.since(own.round_at) >= REPORT_PERIOD;
         if std::mem::take(&mut own.needs_round) || is_heartbeat {
             own.round += 1;
@@ -250,19 +303,22 @@ impl Election {
         let Role::Leader(own) = &self.role else { return };
         let ((round, number), opening) = (self.of_majority(own, store, cx), own.opening);
         // With a single voter a decision is committed at once, and the followers must get it before.
-        self.send_appends(is_heartbeat, demand, store, cx);
+        let need_commits = self.send_appends(is_heartbeat, (round, number), store, cx);
         if number >= opening && number > self.committed(store) {
             let is_far = |member: &&crate::members::Member| member.datacenter != cx.members.datacenter;
             let far: Vec<NodeId> = cx.others().filter(is_far).map(|member| member.id).collect();
-            let entries: Vec<_> = self.proposed.iter().take_while(|entry| entry.number <= number).cloned().collect();
+            let entries: SmallVec<[_; 4]> =
+                self.proposed.iter().take_while(|entry| entry.number <= number).cloned().collect();
             invariant!(
                 entries.last().is_none_or(|last| last.term() == self.led_term()),
                 "a leader counts replicas only for a decision of its own term"
             );
             self.commit_to(number, store, cx);
             far.into_iter()
-                .for_each(|id| _ = cx.send_if_heard(id, Message::Entries { entries: entries.clone(), more: None }));
-            self.send_appends(false, demand, store, cx);
+                .for_each(|id| _ = cx.send_if_heard(id, Message::Entries { entries: entries.to_vec(), more: None }));
+            if need_commits {
+                self.send_appends(false, (round, number), store, cx);
+            }
         }
         let Role::Leader(own) = &mut self.role else { return };
         if round > own.confirmed_round {
@@ -273,22 +329,25 @@ impl Election {
         }
     }
 
-    fn send_appends(&mut self, is_heartbeat: bool, demand: Demand, store: &Store, cx: &mut Context) {
+    /// `confirmed` is the result of `of_majority`. Returns true if a follower commits only what the leader has committed.
+    fn send_appends(&mut self, is_heartbeat: bool, confirmed: (u64, u64), store: &Store, cx: &mut Context) -> bool {
         let (committed, last, own_id) = (self.committed(store), self.position(store).1, cx.id);
-        let Role::Leader(own) = &self.role else { return };
+        let Role::Leader(own) = &self.role else { return false };
         let commits_itself = |id| {
             own.followers
                 .get(&id)
                 .is_some_and(|one| self.are_majority([Voter(own_id, self.origin), Voter(id, one.origin)]))
         };
         let group = cx.members.group().filter(|id| *id != own_id).map(|id| (id, commits_itself(id)));
-        let group: smallvec::SmallVec<[(NodeId, bool); 4]> = group.collect();
-        let Role::Leader(own) = &mut self.role else { return };
+        let group: SmallVec<[(NodeId, bool); 4]> = group.collect();
+        let Role::Leader(own) = &mut self.role else { return false };
+        let demand = own.demand;
         let spare = own.thrift.spare_follower(&group, |id| own.followers.get(&id).map(Follower::progress), demand, cx);
-        for (id, commits_itself) in group {
+        let progress = Progress { committed, confirmed, bytes: store.bytes_appended() };
+        for &(id, commits_itself) in &group {
             let follower = own.followers.entry(id).or_default();
             let has_news = (follower.sent.0, follower.sent.2) != (last, own.round);
-            if spare == Some(id) && !is_heartbeat && own.thrift.postpones(has_news, committed, cx.now) {
+            if spare == Some(id) && !is_heartbeat && own.thrift.postpones(has_news, progress, cx) {
                 continue;
             }
             // An append has only open decisions, and those that have waited may be committed by now.
@@ -322,60 +381,16 @@ impl Election {
             };
             let is_quiet =
                 demand == Demand::Delivered && commits_itself && !is_heartbeat && cx.version >= Version::HISTORIES;
-            if cx.send_if_heard(id, if is_quiet { Message::QuietAppend } else { Message::Append }(Box::new(append))) {
+            let mut quotes = Vec::new();
+            if !own.quotes.is_empty() {
+                quotes.extend(own.quotes.extract_if(.., |(to, _)| *to == id).map(|(_, quote)| quote));
+            }
+            if cx.send_if_heard(id, append.into_message(is_quiet, quotes)) {
                 follower.sent = (last, committed, own.round);
+            } else {
+                own.has_news = true;
             }
         }
-    }
-
-    /// Removes one voter that no longer exists, or adds one replica that follows. No decision may be in progress in the datastore.
-    pub fn change_voters(&mut self, store: &Store, cx: &mut Context) {
-        let Role::Leader(own) = &self.role else { return };
-        if !self.is_established(store) || self.voters() != self.base.voters {
-            return;
-        }
-        let follower = |id: NodeId| own.followers.get(&id).filter(|follower| follower.round > 0);
-        let origin_of = |id: NodeId| if id == cx.id { Some(self.origin) } else { follower(id).map(|one| one.origin) };
-        let with_new_id = |voter: &Voter| {
-            let present = || cx.members.group().find(|id| origin_of(*id) == Some(voter.1));
-            Voter(if cx.members.is_replica(voter.0) { voter.0 } else { present().unwrap_or(voter.0) }, voter.1)
-        };
-        let mut voters: smallvec::SmallVec<[Voter; 8]> = self.voters().iter().map(with_new_id).collect();
-        let owners = || cx.members.near().filter(|member| member.is_owner).map(|member| member.id);
-        let has_keys = |id| id == cx.id || cx.peers.report(id, cx.now).is_some_and(|one| one.content == Content::Whole);
-        let copies = |id| cx.peers.last_report(id).is_some_and(|one| one.content != Content::Whole);
-        // A holder votes until a complete owner has taken its place, and while it may have to lead.
-        let has_successor = voters.len() > owners().count() && owners().any(has_keys) && !owners().any(copies);
-        let is_spare = |id| has_successor && !cx.members.is_owner(id) && id != cx.id;
-        let is_gone = |voter: &Voter| {
-            !cx.members.is_replica(voter.0) || is_spare(voter.0) || origin_of(voter.0).is_some_and(|one| one != voter.1)
-        };
-        // A change counts from its proposal on, so the other voters must be able to commit it.
-        let may_go = |gone: &Voter| {
-            let answers = |voter: &&Voter| {
-                self.stands_for(**voter, cx)
-                    || own.follower_for(**voter).is_some_and(|(id, _)| cx.peers.is_reachable(id, cx.now))
-            };
-            2 * voters.iter().filter(|voter| *voter != gone).filter(answers).count() >= voters.len()
-        };
-        // A replica that joins would enlarge the majority before it can serve, so its failure could stop the shard.
-        let has_room = own.vacancies > 0 || voters.len().is_multiple_of(2);
-        let newcomer = |id: NodeId| {
-            let has_decisions = id == cx.id || follower(id).is_some_and(|one| one.number >= one.due.max(own.opening));
-            let new = Voter(id, origin_of(id).filter(|_| has_decisions && (has_room || has_keys(id)))?);
-            voters.iter().all(|voter| voter.0 != new.0 && voter.1 != new.1).then_some(new)
-        };
-        match voters.iter().position(|voter| is_gone(voter) && may_go(voter)) {
-            Some(at) => _ = voters.remove(at),
-            None => owners().find_map(newcomer).into_iter().for_each(|voter| voters.push(voter)),
-        }
-        if *voters != *self.voters() {
-            invariant!(voters.len().abs_diff(self.voters().len()) <= 1, "the voters change one at a time");
-            let seats = (self.voters().len() + own.vacancies).min(owners().count());
-            if let Role::Leader(own) = &mut self.role {
-                own.vacancies = seats.saturating_sub(voters.len());
-            }
-            self.propose_empty(Some(voters.to_vec()), store, cx);
-        }
+        group.iter().any(|(_, commits_itself)| !commits_itself)
     }
 }

@@ -37,6 +37,10 @@ pub(super) struct Succession {
 }
 
 impl Succession {
+    pub fn is_idle(&self) -> bool {
+        !self.has_begun() && self.preferred.is_none()
+    }
+
     pub fn has_begun(&self) -> bool {
         self.asked_at.is_some() || self.is_preparing
     }

@@ -1,15 +1,11 @@
 //! Under a steady load the leader of three voters sends its decisions at once to only one follower, with which it is a majority.
 //! The other one gets them in batches, unless it has calls of its own. If the first one falls behind, the two change places.
 
-use std::time::Duration;
-
 use dynomite_base::Moment;
 
+use crate::delay;
 use crate::position::NodeId;
 use crate::view::View;
-
-/// A message for which no client waits is held back for at most so long.
-pub const PERIOD: Duration = Duration::from_millis(2);
 
 /// How urgently the leader needs its followers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,9 +28,21 @@ pub struct Thrift {
 #[derive(Clone, Copy)]
 struct Postponed {
     id: NodeId,
+    since: Moment,
     until: Moment,
-    /// The last committed decision when that began.
-    committed: u64,
+    /// The leader's progress when that began, and the newest one with its time.
+    first: Progress,
+    last: (Progress, Moment),
+}
+
+/// How far a majority has followed the leader.
+#[derive(Clone, Copy)]
+pub struct Progress {
+    pub committed: u64,
+    /// The last round and decision that it has confirmed.
+    pub confirmed: (u64, u64),
+    /// `Store::bytes_appended`.
+    pub bytes: usize,
 }
 
 impl Thrift {
@@ -60,15 +68,24 @@ impl Thrift {
     }
 
     /// Returns true if the spare follower gets no message now.
-    pub fn postpones(&mut self, has_news: bool, committed: u64, now: Moment) -> bool {
-        let new = self.spare.filter(|_| has_news).map(|id| Postponed { id, until: now + PERIOD, committed });
-        self.postponed = self.postponed.or(new);
-        self.postponed.is_some_and(|waiting| now < waiting.until)
+    pub fn postpones(&mut self, has_news: bool, progress: Progress, view: &View) -> bool {
+        let now = view.now;
+        if has_news && let (None, Some(id)) = (self.postponed, self.spare) {
+            self.postponed = Some(Postponed { id, since: now, until: now, first: progress, last: (progress, now) });
+        }
+        let Some(waiting) = &mut self.postponed else { return false };
+        if progress.confirmed != waiting.last.0.confirmed {
+            waiting.last = (progress, now);
+        }
+        let limit = delay::limit(view.peers.is_unwatched(waiting.id), progress.bytes.wrapping_sub(waiting.first.bytes));
+        // Without progress the first follower is late, the load has ended, or the leader waits for its successor.
+        waiting.until = (waiting.since + limit).min(waiting.last.1 + delay::SHORT);
+        now < waiting.until
     }
 
     /// A follower gets its messages. If they have waited, returns the last decision that was committed before.
     pub fn end_wait(&mut self, id: NodeId) -> Option<u64> {
-        self.postponed.take_if(|waiting| waiting.id == id).map(|waiting| waiting.committed)
+        self.postponed.take_if(|waiting| waiting.id == id).map(|waiting| waiting.first.committed)
     }
 
     pub fn sends_at(&self) -> Option<Moment> {

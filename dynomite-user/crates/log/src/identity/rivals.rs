@@ -47,6 +47,10 @@ impl Strength {
 }
 
 impl Rivals {
+    pub fn is_empty(&self) -> bool {
+        self.reports.is_empty()
+    }
+
     /// Takes the replica out of a report if it is a rival. Returns true in that case.
     pub fn screen(&mut self, from: NodeId, report: &mut Report, own: Span<'_>, view: &View) -> bool {
         let before = self.reports.remove(&from).filter(|_| view.peers.has_recent_report(from, view.now));

@@ -33,6 +33,9 @@ pub(crate) struct Report {
     /// It is `None` unless the report has come as `Message::FullReport`.
     #[serde(skip)]
     pub fault: Option<Fault>,
+    /// Nothing reads the sender's datastore directly or waits for its entries. See `delay`.
+    #[serde(skip)]
+    pub is_unwatched: bool,
 }
 
 /// How well a node can execute calls. The number orders the values, and messages hold the position in this list.

@@ -4,8 +4,10 @@
 //! floor, the writer asks its caller for the older files, and the log takes their entries back before the replica connects.
 //! The same list has the files that are kept for an absent replica (`backlog`).
 
+use std::collections::VecDeque;
 use std::ops::Range;
 
+use dynomite_base::Moment;
 use dynomite_protocol::resp::info_fields::value_of;
 
 use super::Replica;
@@ -34,6 +36,8 @@ pub struct Archive {
     /// The disk may have more than the memory.
     has_room: bool,
     saves: Saves,
+    /// The floors of the last `Settings::retention`. An AOF may lack the entries after the oldest one.
+    recent_floors: VecDeque<(Moment, Vector)>,
     /// The files were asked for since the last connection began.
     has_asked: bool,
     state: FileState,
@@ -118,6 +122,12 @@ impl Archive {
         }
     }
 
+    /// The files keep the entries after this floor for `Settings::retention`. Call it periodically, before entries are dropped.
+    pub fn retain_from(&mut self, floor: &Vector, view: &View) {
+        self.recent_floors.retain(|(at, _)| view.now.since(*at) < view.settings.retention);
+        self.recent_floors.push_back((view.now, floor.clone()));
+    }
+
     /// The current file ends with these sizes of `FileStart`, and the next one has the entries behind `logged`.
     pub fn begin_file(&mut self, [bytes, disk_bytes]: [usize; 2], logged: Vector) {
         if let Some(file) = self.files.last_mut() {
@@ -133,7 +143,7 @@ impl Archive {
             _ if !Rule::Archive.holds() => floor,
             None | Some(true) => &self.saves.before_last,
             Some(false) if self.saves.is_in_progress => &self.saves.before_next,
-            Some(false) => floor,
+            Some(false) => self.recent_floors.front().map_or(floor, |(_, floor)| floor),
         };
         // The new file needs room, too.
         let (Limits { memory, disk }, mut sizes) = (view.settings.limits, [0_u64; 2]);

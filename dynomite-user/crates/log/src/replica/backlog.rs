@@ -56,6 +56,9 @@ impl Replica {
 
     /// Call this when no further file begins in the step.
     pub(super) fn ask_for_pieces(&mut self, cx: &mut Context) {
+        if self.backlog.walks.is_empty() {
+            return;
+        }
         let numbers = self.archive.numbers();
         self.end_walks(|walk| !numbers.contains(&walk.file), cx);
         let piece = |walk: &Walk| FilePiece {

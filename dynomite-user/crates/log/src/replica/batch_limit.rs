@@ -1,5 +1,5 @@
 //! Limits the calls of a batch by the cost of the last one. A datastore answers a transaction only at its end, so a long
-//! batch would make a busy leader look like a silent one.
+//! batch would make a busy leader look like a silent one. A shared call counts once for each of its clients.
 
 use std::time::Duration;
 

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use super::batch_limit::BatchLimit;
 use super::flight::Flight;
 use super::job::{Job, Running};
-use super::{Replica, cache};
-use crate::batch::{Batch, Frames, Progress};
+use super::{Replica, cache, quotes};
+use crate::batch::{Frames, Progress};
 use crate::call::{Failure, Replies};
 use crate::context::{Context, Event};
 use crate::coverage::Branch;
@@ -23,13 +23,16 @@ use crate::phase::{Stage, Stop};
 use crate::position::{NodeId, Origin};
 use crate::record::Record;
 use crate::rules::invariant;
+use crate::version::Version;
 use crate::view::View;
 
 /// After this time without a reply the replica is unable, and a leader hands over. A script may take until its
 /// deadline, and so may a call that is repeated after such a change.
 const SILENCE: Duration = Duration::from_secs(1);
+/// A batch gets a millisecond more for so many bytes.
+const BYTES_A_MILLI: usize = 16 << 10;
 /// An idle datastore is asked for its marker so often.
-const IDLE_PERIOD: Duration = Duration::from_millis(500);
+pub(super) const IDLE_PERIOD: Duration = Duration::from_millis(500);
 
 impl Replica {
     /// Sends the next batch, if the datastore is idle and there is something to do. It takes jobs from the queue.
@@ -45,6 +48,9 @@ impl Replica {
             "a complete datastore has every entry that its log has dropped"
         );
         self.applied.join(self.store.floor());
+        if self.listing.is_none() && self.bridge.is_idle() {
+            self.pass_executed_entries();
+        }
         let mut flight = self.begin_flight(cx);
         match self.phase.stop() {
             Stop::Running => {}
@@ -90,7 +96,7 @@ impl Replica {
             // The reply brings on the next step for a flush that was only logged.
             if flight.jobs.is_empty() && !is_due && !self.session.is_refused() && cx.counts.entries_made == entries_made
             {
-                return;
+                return self.session.recycle(flight, cx.settings.databases);
             }
         }
         self.send_flight(flight, cx);
@@ -120,14 +126,23 @@ impl Replica {
         }
     }
 
-    fn begin_flight(&mut self, view: &View) -> Flight {
-        Flight {
-            batch: Batch::new(view.settings.databases),
-            applied: self.applied.clone(),
-            sent_at: view.now,
-            on_disk: view.on_disk,
-            overdue_at: view.now + SILENCE,
-            ..Flight::default()
+    fn begin_flight(&mut self, view: &View) -> Box<Flight> {
+        let mut flight = self.session.new_flight(view.settings.databases);
+        flight.applied.clone_from(&self.applied);
+        flight.sent_at = view.now;
+        flight.on_disk = view.on_disk;
+        flight.overdue_at = view.now + SILENCE;
+        flight
+    }
+
+    /// Counts the next entries as applied while they need no command, as the leader's own decisions do.
+    pub(super) fn pass_executed_entries(&mut self) {
+        while self.phase.is_whole()
+            && self.applied != *self.store.logged()
+            && let Some(entry) = self.store.next(&self.applied)
+            && !self.lacks_effects_of(entry)
+        {
+            self.applied.set(entry.origin, entry.number);
         }
     }
 
@@ -136,30 +151,38 @@ impl Replica {
         if !self.session.is_idle() || !self.phase.is_whole() || self.phase.stop() != Stop::Running {
             return;
         }
-        while let Some(entry) = self.store.next(&self.applied).filter(|entry| !self.lacks_effects_of(entry)) {
-            self.applied.set(entry.origin, entry.number);
-        }
+        self.pass_executed_entries();
         if !self.is_read_only(cx) {
             return;
         }
-        let mut flight = Flight { write_error: self.session.write_error(cx.now).cloned(), ..self.begin_flight(cx) };
+        let mut flight = self.begin_flight(cx);
+        flight.write_error = self.session.write_error(cx.now).cloned();
         self.plan_rest(&mut flight, jobs, false, cx);
         if flight.batch.count() > 0 || !flight.jobs.is_empty() {
             self.send_flight(flight, cx);
         }
     }
 
-    fn send_flight(&mut self, mut flight: Flight, cx: &mut Context) {
-        self.plan_marker(&mut flight, cx);
+    fn send_flight(&mut self, mut flight: Box<Flight>, cx: &mut Context) {
+        flight.overdue_at = flight.overdue_at + Duration::from_millis((flight.batch.bytes() / BYTES_A_MILLI) as u64);
+        if self.needs_marker(&flight, cx.now) {
+            self.send_with_marker(&mut flight, cx);
+        } else {
+            flight.batch.send_reads(&mut cx.out.to_datastore);
+        }
+        cx.counts.batches += 1;
+        self.pace.on_batch(self.store.bytes_appended(), cx.now);
+        self.session.send(flight);
+    }
+
+    fn send_with_marker(&mut self, flight: &mut Flight, cx: &mut Context) {
+        self.plan_marker(flight, cx);
         if cx.settings.has_memcached() {
-            cx.out.to_datastore = flight.batch.take_commands();
+            cx.out.to_datastore = flight.batch.take_commands().into();
         } else {
             flight.batch.fit(self.limits.assumed(cx.now));
             flight.batch.send(&mut cx.out.to_datastore);
         }
-        cx.counts.batches += 1;
-        self.pace.on_batch(cx.now);
-        self.session.send(flight);
     }
 
     /// Handles bytes from the datastore. Returns how many it has used.
@@ -174,11 +197,23 @@ impl Replica {
         };
         let (used, progress) = match cx.settings.has_memcached() {
             true => (inbox.len(), Progress::Executed(inbox.into())),
-            false => flight.flush_check.receive(inbox).unwrap_or_else(|| flight.batch.receive(inbox)),
+            false => flight
+                .flush_check
+                .receive(inbox)
+                .unwrap_or_else(|| flight.batch.receive_within(cx.settings.reply_bytes_max, inbox)),
         };
         match progress {
+            // A datastore that sends a long reply is not silent.
+            Progress::Incomplete if !flight.is_overdue(cx.now) => {
+                flight.overdue_at = flight.overdue_at.max(cx.now + SILENCE);
+            }
             Progress::Incomplete => {}
             Progress::Again => flight.batch.send(&mut cx.out.to_datastore),
+            Progress::NeedsTransaction => {
+                let mut flight = self.session.finish();
+                self.send_with_marker(&mut flight, cx);
+                self.session.send(flight);
+            }
             Progress::Broken => cx.out.closes_datastore = true,
             Progress::Refused(error) => {
                 self.session.finish().return_jobs(Event::Returned, cx);
@@ -190,23 +225,28 @@ impl Replica {
             }
             Progress::Executed(replies) if self.audit.flushes.holds_replies(flight, &replies, cx) => {}
             Progress::Executed(replies) => {
-                let Some(found) = marker_reply(&replies, flight.batch.marker()) else {
+                let is_transaction = flight.batch.is_transaction();
+                let found = if is_transaction { marker_reply(&replies, flight.batch.marker()) } else { None };
+                if is_transaction && found.is_none() {
                     flight.fail_jobs(cx);
                     cx.out.closes_datastore = true;
                     return inbox.len();
-                };
-                let flight = self.session.finish();
+                }
+                let mut flight = self.session.finish();
                 if flight.write_error.is_none() {
                     self.session.end_refusal();
                 }
                 self.speculation.on_answer();
                 flight.observe(cx);
                 if !flight.jobs.is_empty() {
-                    self.batch_limit =
-                        BatchLimit::after(flight.jobs.len(), cx.now.since(flight.sent_at), replies.len());
+                    self.batch_limit = BatchLimit::after(flight.clients, cx.now.since(flight.sent_at), replies.len());
                 }
                 self.limits.on_executed(&flight.batch);
-                self.complete(*flight, &replies, Value::of(found).text(), cx);
+                flight.batch.forget_commands();
+                if found.is_none_or(|found| self.check_position(&flight, Value::of(found).text(), cx)) {
+                    self.complete(&mut flight, &replies, cx);
+                }
+                self.session.recycle(flight, cx.settings.databases);
             }
         }
         used
@@ -233,13 +273,13 @@ impl Replica {
         {
             for job in flight.jobs.iter_mut().filter(|job| job.is_awaited) {
                 job.is_awaited = false;
-                cx.events.push(Event::Voided(job.task()));
+                cx.events.push_back(Event::Voided(job.task()));
             }
         }
     }
 
-    /// `found` is the marker that the datastore had before.
-    fn complete(&mut self, mut flight: Flight, all: &[u8], found: Option<&[u8]>, cx: &mut Context) {
+    /// Gives the batch up, and returns false, if it has met other data than expected. `found` is the previous marker.
+    fn check_position(&mut self, flight: &Flight, found: Option<&[u8]>, cx: &mut Context) -> bool {
         if flight
             .entry
             .is_some_and(|(stream, number)| !flight.decides() && number != self.store.logged().get(stream) + 1)
@@ -248,7 +288,8 @@ impl Replica {
             self.lose_wholeness("another process has used its stream", cx);
             self.renew_incarnation(cx);
             cx.out.closes_datastore = true;
-            return flight.abandon_jobs(Failure::Unconfirmed, cx);
+            flight.abandon_jobs(Failure::Unconfirmed, cx);
+            return false;
         }
         let is_evicted = self.eviction.evicts_marker() && found.is_none();
         if !self.markers.is_expected(found) && !is_evicted {
@@ -260,38 +301,43 @@ impl Replica {
                 if let Some(entry) =
                     flight.entry.filter(|_| !flight.decides() || flight.term == self.election.led_term())
                 {
-                    self.make_entry(&flight, entry, Bytes::new(), &[], cx);
+                    self.make_entry(flight, entry, Bytes::new(), &[], cx);
                 }
-                return flight.return_jobs(Event::Voided, cx);
+                flight.return_jobs(Event::Voided, cx);
+                return false;
             }
         }
         if is_evicted {
-            self.on_marker_evicted(&flight, cx);
+            self.on_marker_evicted(flight, cx);
         }
+        true
+    }
+
+    fn complete(&mut self, flight: &mut Flight, all: &[u8], cx: &mut Context) {
         // The records of scripts stand behind the marker, and are needed before it.
         let records = flight.scripts.and_then(|_| Frames(all).nth(flight.batch.marker() + 2)).map(Value::of);
         let records = records.as_ref().map_or(&[][..], Value::list);
         flight.flush_check.on_records(records);
         let mut replies = Frames(all);
-        self.complete_steps(&flight, &mut replies, cx);
+        self.complete_steps(flight, &mut replies, cx);
         self.applied.join(&flight.applied);
         if flight.ends_skipped_flush {
             self.end_skipped_flush(cx);
         } else if flight.has_copies {
             self.identity.invalidate_markers();
         }
-        let has_met_flush = self.has_met_flush(&flight) && cx.has_other_copy();
-        self.complete_inquiry(&mut flight, &mut replies, cx);
+        let has_met_flush = self.has_met_flush(flight) && cx.has_other_copy();
+        self.complete_inquiry(flight, &mut replies, cx);
         for reading in std::mem::take(&mut flight.readings) {
-            self.complete_reading(reading, &flight, &mut replies, cx);
+            self.complete_reading(reading, flight, &mut replies, cx);
         }
         let written =
             flight.jobs.iter().filter(|job| job.has_writes()).map(|job| job.job.call.frames.len() + 8 * job.commands());
         let mut effects = Vec::with_capacity(if flight.scripts.is_some() { 2 * all.len() } else { written.sum() });
-        self.complete_images(&flight, &mut replies, &mut effects, cx);
-        let answers = match cx.settings.has_memcached() {
-            true => cache::complete_calls(&flight, &mut replies, &mut effects),
-            false => self.complete_calls(&mut flight, &mut replies, records, &mut effects, cx),
+        self.complete_images(flight, &mut replies, &mut effects, cx);
+        let mut answers = match cx.settings.has_memcached() {
+            true => cache::complete_calls(flight, &mut replies, &mut effects),
+            false => self.complete_calls(flight, &mut replies, records, &mut effects, cx),
         };
 
         if let Some((marker, bytes)) = flight.marker.take() {
@@ -301,7 +347,7 @@ impl Replica {
             self.phase.enter(Stage::Deleted);
         }
         // The log keeps the entry, and counts only its length.
-        effects.shrink_to_fit();
+        effects.shrink_to(effects.len() + 32);
         // The clock has jumped during the batch, so its deadlines and its reads may be wrong.
         let is_mistimed = (flight.has_writes || !flight.jobs.is_empty()) && cx.has_mistimed(flight.sent_at);
         if is_mistimed && flight.decides() {
@@ -311,17 +357,18 @@ impl Replica {
             self.taint(&effects.into(), cx);
             flight.abandon_jobs(Failure::Unconfirmed, cx);
         } else if is_mistimed || has_met_flush {
-            flight.entry.into_iter().for_each(|entry| self.make_entry(&flight, entry, Bytes::new(), &[], cx));
+            flight.entry.into_iter().for_each(|entry| self.make_entry(flight, entry, Bytes::new(), &[], cx));
             self.taint(&effects.into(), cx);
             flight.return_jobs(Event::Voided, cx);
         } else {
             if let Some(entry) = flight.entry {
-                self.make_entry(&flight, entry, effects.into(), &answers, cx);
+                self.make_entry(flight, entry, effects.into(), &answers, cx);
             }
             if self.eviction.evicts() {
-                self.recent_reads.on_batch(&flight, &answers, self.store.bytes_appended(), cx);
+                self.recent_reads.on_batch(flight, &answers, self.store.bytes_appended(), cx);
             }
-            self.answer(&flight, answers, cx);
+            self.answer(flight, answers.drain(..), cx);
+            flight.answers = answers;
         }
         if !flight.steps.is_empty() {
             cx.record(&Record::Applied(self.applied.clone()));
@@ -356,11 +403,14 @@ impl Replica {
         };
         let calls = flight.jobs.iter().zip(answers).filter_map(call).collect();
         let decision = Some(Decision { term, voters: None, calls, is_awaited_everywhere });
+        let quotes =
+            if cx.version >= Version::SHARED_CALLS { quotes::find(&flight.jobs, &effects) } else { Vec::new() };
         self.election.propose(
             Entry { origin: stream, number, micros, shard, seen, decision, effects },
             &self.store,
             cx,
         );
+        self.election.set_quotes(quotes);
         self.speculation.on_executed(Executed { stream, term, number });
     }
 

@@ -44,6 +44,10 @@ struct List {
 }
 
 impl Bridge {
+    pub fn is_idle(&self) -> bool {
+        self.list.is_none() && self.due_flush().is_none()
+    }
+
     pub fn recover(last_skip: Skip) -> Bridge {
         Bridge { list: None, last_skip }
     }

@@ -55,7 +55,7 @@ pub fn plan_call(job: Job, flight: &mut Flight) -> Running {
     });
     flight.has_writes |= job.call.has_writes;
     flight.batch.push_words(&[CALL, frames]);
-    Running { job, requests: Vec::new(), commands: first..first + 1, is_awaited: true, is_repeatable: false }
+    Running { job, requests: Default::default(), commands: first..first + 1, is_awaited: true, is_repeatable: false }
 }
 
 /// Appends the effects of the calls, and returns their replies.

@@ -1,6 +1,7 @@
 //! Chooses the calls that a batch executes. `redis::calls` or `cache` adds their commands.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use super::eviction::Search;
 use super::flight::Flight;
@@ -18,6 +19,8 @@ use crate::rules::Rule;
 /// A batch takes no further call beyond these sizes.
 const COMMANDS_MAX: usize = 4096;
 const BYTES_MAX: usize = 8 << 20;
+/// A shared call waits so long for the copy of a key. Then only the client of that key goes on waiting.
+const SHARED_WAIT_MAX: Duration = Duration::from_millis(10);
 
 impl Replica {
     /// Returns true if the datastore has all decisions, so that the leader may execute the next one.
@@ -40,11 +43,11 @@ impl Replica {
             let Some(job) = jobs.pop_front() else { break };
             let is_for_successor = job.term.is_none() && job.call.needs_leader && self.election.yields(cx.now);
             if job.term.is_some() && job.term != self.election.led_term() || is_for_successor {
-                cx.events.push(Event::Returned(job.task));
+                cx.events.push_back(Event::Returned(job.task));
                 continue;
             }
             if let Some(failure) = self.failure_of(&job, cx) {
-                cx.events.push(Event::Done(job.task, Err(failure), Vector::default()));
+                cx.events.push_back(Event::Done(job.task, Err(failure), Vector::default()));
                 continue;
             }
             let may_flush = flight.write_error.is_none()
@@ -54,7 +57,7 @@ impl Replica {
             let awaits_entries = watching::awaits_entries(flight, &job.call);
             self.holds_entries |= awaits_entries;
             let is_ready = (flight.jobs.is_empty() || job.term == flight.term)
-                && flight.jobs.len() < self.batch_limit.calls()
+                && (flight.jobs.is_empty() || flight.clients + job.call.clients() <= self.batch_limit.calls())
                 && flight.batch.count() - first < COMMANDS_MAX
                 && (flight.batch.bytes() < BYTES_MAX || flight.jobs.is_empty())
                 && (!self.libraries.is_unchecked() || flight.write_error.is_some())
@@ -86,12 +89,21 @@ impl Replica {
                 flight.overdue_at = flight.overdue_at.max(job.deadline);
             }
             flight.term = job.term;
+            flight.clients += job.call.clients();
             let running = match cx.settings.has_memcached() {
                 true => cache::plan_call(job, flight),
                 false => self.plan_call(job, flight, cx),
             };
             flight.jobs.push(running);
         }
+        flight.push_sizes();
+    }
+
+    /// Returns true if the requests of one client would delay or fail the others of this call.
+    fn must_unshare(&self, job: &Job, cx: &Context) -> bool {
+        let is_stuck = || cx.now.since(job.since) >= SHARED_WAIT_MAX && self.lacks_keys_of(&job.call, cx);
+        job.call.clients() > self.batch_limit.calls()
+            || job.term.is_some() && (self.needs_refused_key(&job.call) || is_stuck())
     }
 
     /// Returns why this replica must not execute a job.
@@ -100,6 +112,8 @@ impl Replica {
             Some(Failure::NoDatabase)
         } else if !cx.calls.may_repeat(&job.call, cx.now) {
             Some(Failure::Unconfirmed)
+        } else if job.call.may_be_unshared() && self.must_unshare(job, cx) {
+            Some(Failure::Unshared)
         } else {
             let is_refused = job.term.is_some() && self.needs_refused_key(&job.call);
             (is_refused && !self.lacks_keys_of(&job.call, cx)).then_some(Failure::KeyRefused)

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
-use dynomite_protocol::Database;
 use dynomite_protocol::resp::repair::Sha;
+use dynomite_protocol::{Database, Databases};
 
 use super::job::Running;
 use super::readings::Reading;
@@ -14,8 +14,8 @@ use super::redis::audit::Inquiry;
 use super::redis::insertions::Insertions;
 use super::redis::outside_flushes::FlushCheck;
 use super::steps::Step;
-use crate::batch::Batch;
-use crate::call::Failure;
+use crate::batch::{Batch, reuse};
+use crate::call::{Failure, Replies};
 use crate::context::{Context, Event};
 use crate::coverage::Branch;
 use crate::effect::elements::Element;
@@ -39,6 +39,11 @@ pub struct Flight {
     /// For some of them, the only elements that it reads, and whether it reads their deadlines.
     pub elements: BTreeMap<Bytes, Vec<(Element, bool)>>,
     pub jobs: Vec<Running>,
+    /// The number of clients that the jobs serve.
+    pub clients: usize,
+    /// Buffers for the replies of all jobs, and for those of one.
+    pub answers: Vec<Replies>,
+    pub replies: Vec<u8>,
     /// The committed entries that the datastore has after the batch.
     pub applied: Vector,
     /// The batch has decisions of an earlier leader. Only its replies show whether the datastore lacks their keys.
@@ -78,6 +83,28 @@ pub struct Flight {
 }
 
 impl Flight {
+    /// Makes the flight empty, and keeps the buffers that most batches need.
+    pub fn clear(&mut self, databases: Databases) {
+        *self = Flight {
+            batch: self.batch.reuse(databases),
+            steps: reuse(&mut self.steps),
+            jobs: reuse(&mut self.jobs),
+            answers: reuse(&mut self.answers),
+            replies: reuse(&mut self.replies),
+            written: reuse(&mut self.written),
+            ..Flight::default()
+        };
+    }
+
+    /// Returns true if the batch has only calls and the entries of other replicas.
+    pub fn is_routine(&self) -> bool {
+        self.readings.is_empty()
+            && self.imaged.is_empty()
+            && self.inquiry.is_empty()
+            && !self.has_copies
+            && !self.ends_skipped_flush
+    }
+
     pub fn decides(&self) -> bool {
         self.term.is_some()
     }
@@ -96,7 +123,7 @@ impl Flight {
             // A call that crashes one datastore would crash each one at which it is repeated.
             let is_suspect =
                 failure == Failure::DatastoreLost && (job.job.call.has_scripts || job.job.call.is_repeated);
-            cx.events.push(match (is_void || !job.has_writes()) && !is_suspect {
+            cx.events.push_back(match (is_void || !job.has_writes()) && !is_suspect {
                 true => Event::Voided(job.task()),
                 false => Event::Done(job.task(), Err(failure), Vector::default()),
             });
@@ -108,7 +135,7 @@ impl Flight {
         tracing::warn!("the datastore has answered a command with more than one reply");
         for job in self.jobs.iter_mut().filter(|job| job.is_awaited) {
             job.is_awaited = false;
-            cx.events.push(Event::Done(job.task(), Err(Failure::DatastoreLost), Vector::default()));
+            cx.events.push_back(Event::Done(job.task(), Err(Failure::DatastoreLost), Vector::default()));
         }
     }
 

@@ -46,7 +46,7 @@ enum Fate {
 }
 
 impl Replica {
-    pub(super) fn answer(&mut self, flight: &Flight, answers: Vec<Replies>, cx: &mut Context) {
+    pub(super) fn answer(&mut self, flight: &Flight, answers: impl Iterator<Item = Replies>, cx: &mut Context) {
         let Some(term) = flight.term else {
             // An entry follows everything that its origin has applied. Without one, only the reads need those entries.
             let entries =
@@ -192,11 +192,11 @@ impl Replica {
                     Release::Answer(task, replies, applied) | Release::Applied(task, replies, applied),
                 ) => {
                     invariant!(self.store.logged().includes(&applied), "a reply contains only committed entries");
-                    cx.events.push(Event::Done(task, Ok(replies), applied));
+                    cx.events.push_back(Event::Done(task, Ok(replies), applied));
                 }
                 (Fate::Committed, Release::Message(to, message)) => cx.send(to, message),
                 (Fate::Void, Release::Answer(task, ..) | Release::Applied(task, ..)) => {
-                    cx.events.push(Event::Voided(task));
+                    cx.events.push_back(Event::Voided(task));
                 }
                 (Fate::Open, release) if cx.now < held.deadline => self.held.push_back(Held { release, ..held }),
                 _ => {}

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use dynomite_base::Moment;
 
 use super::eviction::Search;
-use super::redis::calls::Planned;
+use super::redis::calls::Plan;
 use crate::call::{Call, Failure, Level, Replies};
 use crate::entry::Term;
 use crate::position::{NodeId, Origin, Vector};
 
-/// Longer replies are not repeated in a decision.
+/// Longer replies to one client are not repeated in a decision.
 const REPLIES_BYTES_MAX: usize = 16 << 10;
 
 /// A call that this replica is to execute.
@@ -44,7 +44,7 @@ pub struct RemoteCaller {
 #[derive(Clone)]
 pub struct Running {
     pub job: Job,
-    pub(super) requests: Vec<Planned>,
+    pub(super) requests: Plan,
     pub(super) commands: Range<usize>,
     pub is_awaited: bool,
     /// See `Scripts::is_repeatable`.
@@ -62,7 +62,7 @@ impl Running {
 
     /// Returns true if the decision has the replies, so that the caller needs no answer.
     pub fn is_answered_by_decision(&self, replies: &Replies) -> bool {
-        let is_short = replies.frames.len() <= REPLIES_BYTES_MAX && replies.guards.is_empty();
+        let is_short = replies.frames.len() <= REPLIES_BYTES_MAX * self.job.call.clients() && replies.guards.is_empty();
         self.job.caller.is_some() && is_short && !self.is_awaited_everywhere() && !self.is_repeated_write()
     }
 

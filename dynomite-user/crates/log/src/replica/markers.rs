@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use dynomite_base::Moment;
 use dynomite_ring::TokenSet;
 
 use super::Replica;
 use super::flight::Flight;
+use super::redis::calls::Planned;
 use crate::clocks::Clocks;
 use crate::context::Context;
 use crate::identity;
@@ -18,6 +20,8 @@ use crate::view::View;
 
 /// So long after its start a process has exchanged reports with every replica that is up.
 const ADOPTION_TIME: Duration = Duration::from_millis(500);
+/// Under a load of reads a batch reads the marker so often. A foreign marker can stay unnoticed for that time.
+const CHECK_PERIOD: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Default)]
 pub struct Markers {
@@ -32,6 +36,8 @@ pub struct Markers {
     last: Option<Marker>,
     /// The entries that the datastore is known to keep across its restart.
     stored: Vector,
+    /// Until this time a batch of simple reads leaves the marker out.
+    trusted_until: Moment,
 }
 
 impl Markers {
@@ -154,7 +160,20 @@ impl Replica {
         Marker { lineage, is_whole, is_sealed, applied, executed, author: Some(author) }
     }
 
+    /// Returns false for simple reads soon after a batch with the marker. A restart of the datastore would have broken the
+    /// connection, and a flush shows in the DBSIZE that follows the reads.
+    pub(super) fn needs_marker(&self, flight: &Flight, now: Moment) -> bool {
+        let only_reads = !flight.has_writes
+            && flight.steps.is_empty()
+            && flight.is_routine()
+            && flight.jobs.iter().flat_map(|job| &job.requests).all(Planned::is_simple_read);
+        // After a refused SELECT, later commands would use the wrong database.
+        let is_plain = flight.batch.is_sent_as_pushed() && !self.session.is_refused();
+        !(only_reads && is_plain && flight.ends_with_size() && now < self.markers.trusted_until)
+    }
+
     pub(super) fn plan_marker(&mut self, flight: &mut Flight, cx: &mut Context) {
+        self.markers.trusted_until = cx.now + CHECK_PERIOD;
         let marker = self.next_marker(flight, cx);
         let encoded = if flight.is_last { Vec::new() } else { marker.encode() };
         // Until a rebuild has a source, the marker says how good the datastore's data are.

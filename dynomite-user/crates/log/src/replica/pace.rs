@@ -5,9 +5,8 @@ use std::time::Duration;
 use dynomite_base::Moment;
 
 use super::Replica;
+use crate::delay;
 
-/// Entries for which nothing waits then get a batch so often.
-const PERIOD: Duration = Duration::from_millis(2);
 /// The load is steady after so many batches without a pause.
 const BATCHES: u32 = 32;
 const PAUSE: Duration = Duration::from_millis(8);
@@ -16,11 +15,18 @@ const PAUSE: Duration = Duration::from_millis(8);
 pub struct Pace {
     last_batch_at: Moment,
     steady_batches: u32,
+    /// `Store::bytes_appended` at the last batch.
+    bytes_before: usize,
+    /// The last batch, or the last moment at which entries have waited for the next one.
+    active_at: Moment,
 }
 
 impl Pace {
-    pub fn on_batch(&mut self, now: Moment) {
-        let is_steady = now.since(std::mem::replace(&mut self.last_batch_at, now)) < PAUSE;
+    pub fn on_batch(&mut self, bytes_appended: usize, now: Moment) {
+        let is_steady = now.since(self.active_at) < PAUSE;
+        self.last_batch_at = now;
+        self.active_at = now;
+        self.bytes_before = bytes_appended;
         self.steady_batches = if is_steady { BATCHES.min(self.steady_batches + 1) } else { 0 };
     }
 
@@ -31,14 +37,21 @@ impl Pace {
 
 impl Replica {
     pub fn has_steady_load(&self, now: Moment) -> bool {
-        self.pace.steady_batches == BATCHES && self.pace.idle_for(now) < PAUSE
+        self.pace.steady_batches == BATCHES && now.since(self.pace.active_at) < PAUSE
     }
 
-    /// Returns until when the next batch waits, unless a call needs it.
-    pub fn collects_until(&self, now: Moment) -> Option<Moment> {
+    /// Lets the next batch wait for further entries, if it may. Returns until when. No call may need that batch.
+    pub fn collect_entries(&mut self, is_unwatched: bool, now: Moment) -> Option<Moment> {
+        if self.is_busy() || !self.has_steady_load(now) {
+            return None;
+        }
+        let bytes = self.store.bytes_appended().wrapping_sub(self.pace.bytes_before);
+        let until = self.pace.last_batch_at + delay::limit(is_unwatched, bytes);
         let is_routine = self.phase.is_whole() && self.dirty.is_empty() && !self.streams.is_hurried();
-        let Pace { last_batch_at, steady_batches } = self.pace;
-        let until = Some(last_batch_at + PERIOD).filter(|until| now < *until && steady_batches == BATCHES);
-        until.filter(|_| is_routine && !self.is_busy() && self.store.next(&self.reached(&self.applied)).is_some())
+        if until <= now || !is_routine || self.reached(&self.applied).includes(self.store.logged()) {
+            return None;
+        }
+        self.pace.active_at = now;
+        Some(until)
     }
 }

@@ -57,6 +57,10 @@ pub enum Reading {
 }
 
 impl Questions {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub fn serve(&mut self, asker: NodeId, message: Message, since: Moment) {
         let is_replaced = |other: &Message| std::mem::discriminant(other) == std::mem::discriminant(&message);
         self.0.retain(|other| other.asker != asker || !is_replaced(&other.message));

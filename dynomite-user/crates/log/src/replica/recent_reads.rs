@@ -98,7 +98,7 @@ impl RecentReads {
                 let route = Route::Final { term: Default::default(), after: Default::default() };
                 cx.send_if_heard(
                     *id,
-                    Message::Call { id: UNANSWERED, call: Box::new(call.clone()), route, receipt: None },
+                    Message::Call { id: UNANSWERED, call: call.clone().into(), route, receipt: None },
                 );
             }
         }

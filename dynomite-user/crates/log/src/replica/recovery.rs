@@ -170,11 +170,11 @@ impl Replica {
             &[b"CONFIG", b"GET", b"save"],
             &limits::QUESTION,
         ];
-        questions.iter().for_each(|words| encode::command(words, &mut cx.out.to_datastore));
+        questions.iter().for_each(|words| encode::command(words, cx.out.to_datastore.tail()));
         // The first database stays selected.
         for database in settings.databases.iter().rev() {
-            cx.out.to_datastore.extend(settings.databases.select(database));
-            encode::command(&[b"DBSIZE"], &mut cx.out.to_datastore);
+            cx.out.to_datastore.tail().extend(settings.databases.select(database));
+            encode::command(&[b"DBSIZE"], cx.out.to_datastore.tail());
         }
     }
 

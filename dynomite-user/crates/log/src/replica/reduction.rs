@@ -58,6 +58,10 @@ pub fn room_for_keys(view: &View) -> usize {
     view.bytes_max / 4 * 3
 }
 
+fn reduces_above(view: &View) -> usize {
+    view.bytes_max / 8 * 7
+}
+
 impl Replica {
     /// Returns the memory of the entries and of the reduced keys.
     pub fn bytes(&self) -> usize {
@@ -88,6 +92,10 @@ impl Replica {
             && self.files_from().is_none_or(|first| !report.logged.includes(&first))
     }
 
+    pub(super) fn has_room_in_memory(&self, view: &View) -> bool {
+        self.bytes() <= reduces_above(view) && !self.reduction.is_under_way
+    }
+
     pub(super) fn is_reducing(&self) -> bool {
         self.reduction.is_under_way
     }
@@ -116,8 +124,8 @@ impl Replica {
             let copies = |id| cx.peers.last_report(id).is_some_and(|one| one.history.has_stale_keys);
             self.reduction.since.take_if(|_| !cx.others().any(|member| copies(member.id)));
         }
-        let high = cx.bytes_max / 8 * 7;
-        if self.bytes() <= high && !self.reduction.is_under_way {
+        let high = reduces_above(cx);
+        if self.has_room_in_memory(cx) {
             return;
         }
         let is_lacked = self.reduced.is_active()

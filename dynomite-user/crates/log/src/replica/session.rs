@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
-use dynomite_protocol::Refusal;
+use dynomite_protocol::{Databases, Refusal};
 
 use super::flight::Flight;
+use crate::batch::Batch;
 use crate::rules::invariant;
 
 /// A datastore that refuses batches is tried so often.
@@ -31,6 +32,8 @@ pub struct Session {
     refusal: Option<(String, Moment)>,
     /// The error of that refusal, if the datastore serves reads all the same.
     write_error: Option<Bytes>,
+    /// The last flight, which the next batch uses again.
+    spare: Option<Box<Flight>>,
 }
 
 impl Session {
@@ -94,6 +97,8 @@ impl Session {
     pub fn begin_greeting(&mut self) {
         invariant!(self.is_down(), "a replica greets a connection once");
         self.connection = Connection::Greeting;
+        // The number of databases may change with the connection.
+        self.spare = None;
     }
 
     pub fn on_greeted(&mut self, id: u64) {
@@ -102,9 +107,20 @@ impl Session {
         self.end_refusal();
     }
 
-    pub fn send(&mut self, flight: Flight) {
+    /// Returns an empty flight.
+    pub fn new_flight(&mut self, databases: Databases) -> Box<Flight> {
+        self.spare.take().unwrap_or_else(|| Box::new(Flight { batch: Batch::new(databases), ..Flight::default() }))
+    }
+
+    /// Takes a flight back that has ended, or was not sent.
+    pub fn recycle(&mut self, mut flight: Box<Flight>, databases: Databases) {
+        flight.clear(databases);
+        self.spare = Some(flight);
+    }
+
+    pub fn send(&mut self, flight: Box<Flight>) {
         invariant!(self.is_idle(), "one batch is in progress at a time");
-        self.connection = Connection::Busy(Box::new(flight));
+        self.connection = Connection::Busy(flight);
     }
 
     /// The datastore has answered the batch.

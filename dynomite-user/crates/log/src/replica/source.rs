@@ -388,7 +388,7 @@ impl Replica {
 
     /// Returns true if the log of another side prevails over this one.
     pub(super) fn is_outvoted(&self, view: &View) -> bool {
-        self.rivals.winner(|| self.report(view), view).is_some()
+        !self.rivals.is_empty() && self.rivals.winner(|| self.report(view), view).is_some()
     }
 
     /// Returns the floor of the log that must replace this one, once the datastore has all that this one can give it.

@@ -184,6 +184,9 @@ impl Replica {
 
     /// Accepts the entries that have waited for earlier ones. Returns true if there were any.
     pub(super) fn accept_entries(&mut self, cx: &mut Context) -> bool {
+        if self.streams.early.is_empty() {
+            return false;
+        }
         let mut has_accepted = false;
         let mut from = (Origin(0), 0);
         while let Some((&(origin, number), entry)) = self.streams.early.range(from..).next() {

@@ -12,10 +12,13 @@ use crate::context::Context;
 use crate::message::Content;
 use crate::position::Vector;
 use crate::rules::{Rule, invariant};
+use crate::version::Version;
 use crate::view::View;
 
 /// Until its oldest entry is so old, a full log only slows its writers down.
 const OVERFLOW_AFTER: Duration = Duration::from_secs(2);
+/// Beyond this size only the files keep the stable entries for `Settings::retention`.
+const RETAINED_BYTES_MAX: usize = 4 << 20;
 
 /// The reports of all replicas at one moment.
 #[derive(Clone)]
@@ -48,7 +51,10 @@ impl Replica {
         {
             self.checkpoints.push_back(Checkpoint { at: cx.now, everywhere: everywhere.clone(), anywhere });
         }
-        let retention = if self.bytes() > cx.bytes_max / 2 { Duration::ZERO } else { cx.settings.retention };
+        self.archive.retain_from(self.store.floor(), cx);
+        let has_archive = cx.settings.host.is_none() && cx.version >= Version::HISTORIES;
+        let is_large = self.bytes() > cx.bytes_max / 2 || has_archive && self.bytes() > RETAINED_BYTES_MAX;
+        let retention = if is_large { Duration::ZERO } else { cx.settings.retention };
         let is_due = |one: &Checkpoint| cx.now.since(one.at) >= retention && self.applied.includes(&one.anywhere);
         if let Some(at) = self.checkpoints.iter().rposition(is_due)
             && let Some(mut checkpoint) = self.checkpoints.drain(..=at).next_back()

@@ -85,6 +85,9 @@ impl Replica {
     /// Call this in the step that has replaced decisions, so that the files get their dirty keys in the same frame.
     pub(super) fn take_void(&mut self, cx: &mut Context) {
         let mut void = self.election.take_void();
+        if void.is_empty() {
+            return;
+        }
         // Each one lowers `executed`, so the last one goes first.
         void.sort_by_key(|entry| entry.number);
         void.iter().rev().for_each(|entry| self.on_void(entry, cx));

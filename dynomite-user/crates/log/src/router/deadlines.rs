@@ -37,7 +37,7 @@ impl Router {
         });
         numbers.append(&mut self.active);
         numbers.sort_unstable();
-        numbers.extend(self.tasks.range(self.last_examined + 1..).map(|(number, _)| *number));
+        numbers.extend(self.tasks.after(self.last_examined).map(|(number, _)| *number));
         self.last_examined = self.last_task;
         cx.counts.calls_examined += numbers.len() as u64;
         for number in numbers.iter().copied() {

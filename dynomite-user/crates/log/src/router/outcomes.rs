@@ -27,8 +27,13 @@ fn observe(task: &Task, end: CallEnd, cx: &mut Context) {
     }
 }
 
+/// Returns true if the clients of the call get an error.
+fn has_failed(outcome: &Outcome) -> bool {
+    outcome.as_ref().is_err_and(|failure| *failure != Failure::Unshared)
+}
+
 impl Router {
-    pub(super) fn close(&mut self, number: u64, cx: &mut Context) -> Option<Task> {
+    pub(super) fn close(&mut self, number: u64, cx: &mut Context) -> Option<Box<Task>> {
         let task = self.tasks.remove(&number)?;
         if let State::Sent { id, .. } = task.state {
             self.sent.remove(&id);
@@ -61,7 +66,7 @@ impl Router {
         let mut outcome = outcome.map_err(|failure| health::explain(failure, cx));
         match task.sender {
             Sender::Worker(caller) => {
-                cx.counts.calls_failed += u64::from(outcome.is_err());
+                cx.counts.calls_failed += if has_failed(&outcome) { task.call.clients() as u64 } else { 0 };
                 if let (Ok(replies), true) = (&mut outcome, task.call.has_writes && !applied.is_empty()) {
                     replies.last_writes = vec![LastWrite { tokens: cx.tokens.clone(), entries: applied }];
                 }
@@ -110,7 +115,7 @@ impl Router {
     ) {
         self.activate(number);
         let Some(task) = self.tasks.get_mut(&number) else { return };
-        observe(task, if outcome.is_ok() { CallEnd::Reply } else { CallEnd::Error }, cx);
+        observe(task, if has_failed(&outcome) { CallEnd::Error } else { CallEnd::Reply }, cx);
         let before = std::mem::replace(&mut task.state, State::Parked);
         if let State::Sent { id, .. } = before {
             self.sent.remove(&id);

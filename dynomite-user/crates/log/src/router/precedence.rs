@@ -39,7 +39,7 @@ impl Router {
         cx: &mut Context,
     ) -> Vec<(Bytes, Awaited)> {
         let mut contested = Vec::new();
-        each_request(if call.needs_leader && !cx.waiters.is_empty() { &call.frames } else { &[] }, |request| {
+        each_request(if call.needs_leader { &call.frames } else { &[] }, |request| {
             let Some(awaited) = Awaited::of(request.command).filter(|_| is_pop(request.command)) else { return };
             let names = sources(request).map(|key| name_in(&call.frames, call.database(), key));
             contested

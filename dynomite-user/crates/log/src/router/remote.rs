@@ -1,5 +1,6 @@
 //! The calls that pass between nodes: their messages, their repetitions, and what a lost link means for them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_base::Stage;
@@ -49,10 +50,12 @@ impl Router {
         } else {
             call.timeout = (task.deadline - HOP_TIME).since(cx.now).as_millis() as u32;
         }
-        let unsent = digests(&call)
-            .into_iter()
-            .filter(|digest| cx.recorder.find(digest).is_some() && self.scripts_sent.insert((to, *digest)));
-        call.scripts = unsent.filter_map(|digest| cx.recorder.find(&digest).cloned()).collect();
+        if call.has_scripts {
+            let unsent = digests(&call)
+                .into_iter()
+                .filter(|digest| cx.recorder.find(digest).is_some() && self.scripts_sent.insert((to, *digest)));
+            call.scripts = unsent.filter_map(|digest| cx.recorder.find(&digest).cloned()).collect();
+        }
         self.calls_sent += 1;
         let id = cx.process + self.calls_sent;
         task.state = State::Sent { to, process: cx.peers.process(to), id, is_home, decided, at: cx.now };
@@ -60,20 +63,29 @@ impl Router {
         task.stopwatch.enter(Stage::Leader, cx.lap());
         // A call that waits at another node has no deadline, and would keep all later answers there.
         let has_receipt = call.has_writes && !(is_home && call.wait.is_some());
-        let oldest = self.oldest_awaited(to).unwrap_or(id);
-        let receipt = Receipt { sender: cx.process, receiver: cx.peers.process(to), is_repetition: false, oldest };
-        let (is_repeatable, receipt) = (has_receipt || !call.has_writes, has_receipt.then_some(receipt));
-        let message = Message::Call { id, call: Box::new(call), route, receipt };
+        let is_repeatable = has_receipt || !call.has_writes;
+        let mut receipt = None;
+        if has_receipt {
+            let oldest = self.oldest_awaited(to).unwrap_or(id);
+            receipt =
+                Some(Receipt { sender: cx.process, receiver: cx.peers.process(to), is_repetition: false, oldest });
+            self.repeatable.insert((to, id));
+        }
+        let message = Message::Call { id, call: Arc::new(call), route, receipt };
         if let Some(task) = self.tasks.get_mut(&number) {
             task.last_sent = is_repeatable.then(|| (message.clone(), cx.peers.next_hop(to, cx.now), cx.now));
         }
         self.sent.insert(id, number);
-        self.repeatable.extend(is_repeatable.then_some((to, id)));
         cx.counts.calls_forwarded += 1;
-        cx.send(to, message);
+        cx.send(to, message.with_sharers(cx.version));
     }
 
-    /// Returns the lowest id of a call that this node may send to that one again.
+    /// Returns the requests of a call that another node has not answered yet.
+    pub fn sent_frames(&self, id: u64) -> Option<&[u8]> {
+        Some(&self.tasks.get(self.sent.get(&id)?)?.call.frames)
+    }
+
+    /// Returns the lowest id of a write that this node may send to that one again.
     fn oldest_awaited(&mut self, node: NodeId) -> Option<u64> {
         loop {
             let (to, id) = *self.repeatable.range((node, 0)..=(node, u64::MAX)).next()?;
@@ -123,28 +135,29 @@ impl Router {
                 receipt.is_repetition = true;
             }
             (*hop, *at) = (next, cx.now);
-            cx.send(to, message.clone());
+            cx.send(to, message.clone().with_sharers(cx.version));
         }
     }
 
     fn on_call(&mut self, from: NodeId, message: Message, replica: Option<&Replica>, cx: &mut Context) {
         let Message::Call { id, mut call, route, receipt } = message else { return };
         cx.view.peers.on_call(from, cx.view.now);
-        call.barrier = (route == Route::Barrier).then_some(Barrier::HERE);
+        if matches!(route, Route::Barrier) {
+            Arc::make_mut(&mut call).barrier = Some(Barrier::HERE);
+        }
         let arrival = match receipt {
             Some(receipt) if receipt.is_repetition && receipt.receiver != cx.process => return,
             // The first message may reach another process than its sender has expected. It is not repeated there.
             Some(receipt) => cx.calls.on_call(from, id, receipt, cx.view.now),
             None if call.has_writes || call.wait.is_some() || id == UNANSWERED => Arrival::First,
             // A read that waits for a busy datastore is sent again, and a second execution would add to the load.
-            None if self.reads.contains(&(from, id)) => Arrival::Repeated(None),
             None => {
-                self.reads.insert((from, id));
-                Arrival::First
+                let is_new = self.reads.insert((from, id));
+                if is_new { Arrival::First } else { Arrival::Repeated(None) }
             }
         };
         match arrival {
-            Arrival::First => self.open(Sender::Node(from, id), *call, Some(route), replica, cx),
+            Arrival::First => self.open(Sender::Node(from, id), call, Some(route), replica, cx),
             Arrival::Repeated(answer) => answer.into_iter().for_each(|answer| cx.send(from, answer)),
         }
     }
@@ -153,7 +166,9 @@ impl Router {
         if id == UNANSWERED {
             return;
         }
-        cx.calls.on_answer(to, id, &answer);
+        if task.call.has_writes {
+            cx.calls.on_answer(to, id, &answer);
+        }
         let is_short = matches!(&answer, Message::Answer { outcome: Ok(one), .. } if one.frames.len() <= SHORT_BYTES);
         match task.blocking {
             // A call that has waited here is not repeated, and a relay might lose its answer.
@@ -165,7 +180,7 @@ impl Router {
     }
 
     pub(super) fn bounce(&mut self, number: u64, cx: &mut Context) {
-        if let Some(task @ Task { sender: Sender::Node(node, id), .. }) = &self.close(number, cx) {
+        if let Some(task @ Task { sender: Sender::Node(node, id), .. }) = self.close(number, cx).as_deref() {
             self.reply(task, (*node, *id), Message::Bounce { id: *id, is_repeated: task.call.is_repeated }, cx);
         }
     }

@@ -1,5 +1,6 @@
 //! A call in progress, with its sender and its state.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -61,9 +62,60 @@ pub struct Task {
     pub last_sent: Option<(Message, Option<NodeId>, Moment)>,
     /// In that state: since when the call waits for a new link.
     pub unlinked_at: Option<Moment>,
-    pub blocking: Option<Blocking>,
+    pub blocking: Option<Box<Blocking>>,
     /// Until its first attempt: the keys from which it pops, and for which clients wait.
     pub contested: Vec<(Bytes, Awaited)>,
+}
+
+/// The tasks by their numbers, which begin with 1. A task is large, so the map moves only its address.
+#[derive(Clone, Default)]
+pub struct Tasks(BTreeMap<u64, Box<Task>>);
+
+impl Tasks {
+    #[inline]
+    pub fn insert(&mut self, number: u64, task: Task) {
+        self.0.insert(number, Box::new(task));
+    }
+
+    pub fn remove(&mut self, number: &u64) -> Option<Box<Task>> {
+        self.0.remove(number)
+    }
+
+    pub fn get(&self, number: &u64) -> Option<&Task> {
+        self.0.get(number).map(Box::as_ref)
+    }
+
+    pub fn get_mut(&mut self, number: &u64) -> Option<&mut Task> {
+        self.0.get_mut(number).map(Box::as_mut)
+    }
+
+    pub fn after(&self, number: u64) -> impl Iterator<Item = (&u64, &Task)> {
+        self.0.range(number + 1..).map(|(number, task)| (number, task.as_ref()))
+    }
+
+    pub fn values(&self) -> impl Iterator<Item = &Task> {
+        self.0.values().map(Box::as_ref)
+    }
+
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Task> {
+        self.0.values_mut().map(Box::as_mut)
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl std::ops::Index<&u64> for Tasks {
+    type Output = Task;
+
+    fn index(&self, number: &u64) -> &Task {
+        &self.0[number]
+    }
 }
 
 impl Task {

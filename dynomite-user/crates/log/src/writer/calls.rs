@@ -45,6 +45,11 @@ pub struct Calls {
 }
 
 impl Calls {
+    /// Returns true if no call in progress has parts in several shards.
+    pub fn are_whole(&self) -> bool {
+        self.divided.is_empty() && self.scattered.is_empty()
+    }
+
     pub fn forget_routes(&mut self) {
         self.routes.clear();
     }
@@ -80,6 +85,7 @@ impl Divided {
 }
 
 impl Writer {
+    #[inline]
     pub fn submit(&mut self, submission: Submission) {
         match submission {
             Submission::Call(caller, Call { census: Some(census), wait: Some(wait), .. }, _) => {
@@ -97,8 +103,12 @@ impl Writer {
     }
 
     fn route(&mut self, caller: Caller, call: Call, tokens: &TokenSet) {
-        if let Some(shard) = self.woken(tokens.id()) {
+        if let Some(shard) = self.shards.get_mut(&tokens.id()) {
             return shard.submit(caller, call);
+        }
+        // One shard could return its part unshared while another one executes its own.
+        if call.may_be_unshared() {
+            return self.on_answer(caller, Some(Err(Failure::Unshared)));
         }
         if !self.calls.routes.contains_key(&tokens.id()) {
             self.cover(tokens);

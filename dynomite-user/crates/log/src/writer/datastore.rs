@@ -7,16 +7,18 @@ use std::sync::Arc;
 use dynomite_protocol::resp::encode;
 use dynomite_ring::TokenSet;
 
-use super::Writer;
+use super::{Output, Writer};
 use crate::batch::Frames;
+use crate::chain::Chain;
 use crate::effect::Value;
 use crate::marker::{ONLY_FIRST_DATABASE, tokens_of_field};
+use crate::memcached::Driver;
 use crate::record::Recovered;
 use crate::recorder::Recorder;
 use crate::replica::Replica;
 use crate::shard::Shard;
 
-/// The commands of `ask_for_positions` behind those of the settings.
+/// The commands of `greet_datastore` behind those of the settings.
 const QUESTIONS: usize = 3;
 
 #[derive(Default)]
@@ -25,6 +27,20 @@ pub struct Datastore {
     /// The shards whose replies are awaited. `None` stands for the markers.
     awaited: VecDeque<Option<u64>>,
     answered: u64,
+}
+
+impl Datastore {
+    /// Takes the commands of a shard, or those that read the markers.
+    #[inline]
+    pub fn send(&mut self, from: Option<u64>, commands: &mut Chain, memcached: Option<&mut Driver>, out: &mut Output) {
+        if !commands.is_empty() {
+            self.awaited.push_back(from);
+            match memcached {
+                Some(driver) => driver.push(std::mem::take(commands).into_vec()),
+                None => out.to_datastore.append(commands),
+            }
+        }
+    }
 }
 
 impl Writer {
@@ -54,27 +70,29 @@ impl Writer {
         (self.datastore.answered + self.datastore.awaited.len() as u64, self.datastore.answered)
     }
 
-    pub(super) fn send_to_datastore(&mut self, from: Option<u64>, mut bytes: Vec<u8>) {
-        if !bytes.is_empty() {
-            self.datastore.awaited.push_back(from);
-            match &mut self.memcached {
-                Some(driver) => driver.push(bytes),
-                None if self.out.to_datastore.is_empty() => self.out.to_datastore = bytes,
-                None => self.out.to_datastore.append(&mut bytes),
-            }
-        }
+    /// Returns true if the caller may replace the connection by another one to the same process. It then calls `greet_datastore`.
+    pub fn is_datastore_idle(&self) -> bool {
+        self.datastore.is_connected
+            && self.datastore.awaited.is_empty()
+            && self.replicas().all(|(one, _)| !one.is_busy())
     }
 
+    #[inline]
     pub(super) fn ask_for_positions(&mut self) {
         let is_needed = self.datastore.is_connected && self.replicas().any(|(replica, _)| replica.is_down());
         if is_needed && !self.datastore.awaited.contains(&None) {
-            let (settings, mut bytes) = (&self.cx.settings, self.cx.settings.greeting.concat());
-            let [own, served] = [settings.own_database(), settings.databases.first].map(|number| number.to_string());
-            let questions: [[&str; 2]; QUESTIONS] =
-                [["SELECT", &own], ["HGETALL", &settings.own_key("positions")], ["SELECT", &served]];
-            questions.iter().for_each(|words| encode::command(words, &mut bytes));
-            self.send_to_datastore(None, bytes);
+            self.greet_datastore();
         }
+    }
+
+    /// Logs in, reads the markers, and selects the first database.
+    pub fn greet_datastore(&mut self) {
+        let (settings, mut bytes) = (&self.cx.settings, self.cx.settings.greeting.concat());
+        let [own, served] = [settings.own_database(), settings.databases.first].map(|number| number.to_string());
+        let questions: [[&str; 2]; QUESTIONS] =
+            [["SELECT", &own], ["HGETALL", &settings.own_key("positions")], ["SELECT", &served]];
+        questions.iter().for_each(|words| encode::command(words, &mut bytes));
+        self.datastore.send(None, &mut bytes.into(), self.memcached.as_deref_mut(), &mut self.out);
     }
 
     /// Passes replies to the shards that wait for them. Returns how many bytes they have used.
@@ -103,14 +121,15 @@ impl Writer {
 
     /// Returns how many bytes the shard has used, and whether it has all its replies.
     fn on_replies(&mut self, id: u64, inbox: &[u8]) -> (usize, bool) {
-        let Some(Shard { replica: Some(replica), cx, .. }) = self.woken(id) else {
-            self.out.closes_datastore = true;
-            return (0, false);
-        };
-        let used = replica.on_datastore(inbox, cx);
-        let is_answered = !replica.is_busy() || !cx.out.to_datastore.is_empty();
-        self.out.closes_datastore |= cx.out.closes_datastore;
-        (used, is_answered)
+        if let Some(shard) = self.shards.get_mut(&id)
+            && let Some(used) = shard.on_datastore(inbox)
+        {
+            let is_busy = shard.replica.as_ref().is_some_and(Replica::is_busy);
+            self.out.closes_datastore |= shard.cx.out.closes_datastore;
+            return (used, !is_busy || !shard.cx.out.to_datastore.is_empty());
+        }
+        self.out.closes_datastore = true;
+        (0, false)
     }
 
     /// Returns the length of the replies. `None`: they are incomplete, or the datastore has refused a command.

@@ -149,7 +149,7 @@ impl Writer {
     }
 
     fn deliver(&mut self, through: NodeId, envelope: Envelope) {
-        if let Some(shard) = self.woken(envelope.shard) {
+        if let Some(shard) = self.shards.get_mut(&envelope.shard) {
             return shard.on_message(through, envelope);
         }
         let Some(tokens) = self.links.shards.get(&envelope.shard).cloned() else { return };

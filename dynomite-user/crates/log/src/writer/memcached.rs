@@ -8,7 +8,7 @@ impl Writer {
     #[inline]
     pub(super) fn send_to_memcached(&mut self) {
         if let Some(driver) = self.memcached.as_mut().filter(|_| !self.out.closes_datastore) {
-            driver.send(&self.cx, &mut self.out.to_datastore);
+            driver.send(&self.cx, self.out.to_datastore.tail());
             self.out.lists_keys |= driver.lists.begin_if_due(self.cx.now);
         }
     }
@@ -18,7 +18,7 @@ impl Writer {
         let Some(driver) = self.memcached.as_mut().filter(|_| !self.out.closes_datastore && !inbox.is_empty()) else {
             return self.on_batch_replies(inbox);
         };
-        let Received { used, batches, end } = driver.receive(inbox, &self.cx, &mut self.out.to_datastore);
+        let Received { used, batches, end } = driver.receive(inbox, &self.cx, self.out.to_datastore.tail());
         let forbids_flush = driver.forbids_flush();
         if self.cx.forbids_flush != forbids_flush {
             self.set_all(|view| view.forbids_flush = forbids_flush);

@@ -86,7 +86,9 @@ impl Writer {
         if std::mem::take(&mut self.partition.is_due) {
             self.follow_ring();
         }
-        self.deliver_deferred();
+        if self.links.has_deferred() {
+            self.deliver_deferred();
+        }
         let (now, waits) = (self.cx.now, self.partition.is_due || self.links.has_deferred());
         self.partition.waits_since = self.partition.waits_since.or(Some(now)).filter(|_| waits);
         self.out.closes_datastore |= self.partition.waits_since.is_some_and(|since| now.since(since) >= BATCH_PATIENCE);
@@ -157,7 +159,7 @@ impl Writer {
     }
 
     fn insert(&mut self, mut shard: Shard) {
-        shard.wakes_at = Moment(0);
+        shard.require_review();
         self.links.learn(shard.tokens().clone());
         self.calls.forget_routes();
         self.shards.insert(shard.tokens().id(), shard);
@@ -175,7 +177,7 @@ impl Writer {
             self.collect(id);
         } else if shard.replica.as_ref().is_some_and(|replica| matches!(replica.phase().stage(), Stage::Deleted)) {
             shard.drop_replica();
-            shard.wakes_at = Moment(0);
+            shard.require_review();
             self.out.files.push((id, FileChange::DeleteAll));
             // The ring may have given it back meanwhile.
             self.partition.is_due = true;

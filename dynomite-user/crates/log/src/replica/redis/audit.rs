@@ -59,6 +59,8 @@ pub struct Audit {
     pub(in crate::replica) flushes: OutsideFlushes,
     classes: BTreeMap<Class, ClassState>,
     check: Option<Check>,
+    /// A class has under half of another replica's keys, so it is checked from time to time.
+    has_few_keys: bool,
     /// A flush is not compared yet with all replicas that may have the keys, for example because they are away.
     awaits_witness: bool,
     /// The first `Scan` of each rebuild, which waits for the next count and its check.
@@ -137,7 +139,23 @@ pub struct Inquiry {
     lookups: Vec<Lookup>,
 }
 
+impl Inquiry {
+    pub fn is_empty(&self) -> bool {
+        self.info_at.is_none() && self.sample.is_none() && self.lookups.is_empty()
+    }
+}
+
 impl Audit {
+    /// Returns true if no count is due, and no check is in progress or may begin before the next count or report.
+    pub fn is_idle(&self, now: Moment) -> bool {
+        let is_counted = self.counts.is_none() || now < self.counts_at && !self.is_stale;
+        is_counted
+            && self.check.is_none()
+            && self.scans.is_empty()
+            && !self.has_few_keys
+            && !self.flushes.has_suspects()
+    }
+
     pub fn counts(&self) -> KeyCounts {
         self.counts.clone().unwrap_or_default()
     }
@@ -237,11 +255,13 @@ impl Audit {
         }
         let reports = || view.others().filter_map(|member| view.peers.last_report(member.id));
         let used = reports().map(|report| report.history.keys.databases()).fold(counts.databases(), u8::max);
+        self.has_few_keys = false;
         for class in Class::all(used.min(view.settings.databases.count)) {
             let state = self.classes.entry(class).or_default();
             let own = state.own_count(counts.of(class), evicted, view.now < self.new_until);
             let most = reports().map(|report| report.history.keys.of(class)).max().unwrap_or(0);
             state.before = own.before;
+            self.has_few_keys |= own.is_under_half_of(most);
             if !own.is_under_half_of(most) {
                 let lacked_before = most.saturating_sub(own.now);
                 *state = ClassState { before: own.now, evicted_before: evicted, lacked_before, ..*state };

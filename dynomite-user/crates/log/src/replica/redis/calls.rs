@@ -8,13 +8,15 @@ use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::element_cursor::{ElementCursor, ReplicaTag, WANDERING};
 use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::resp::{encode, transaction, trimming};
-use dynomite_protocol::{Command, Database, Flags, Kind as Access, Protocol, Request, Routing, Stateful};
+use dynomite_protocol::{Command, Database, Flags, Keys, Kind as Access, Protocol, Request, Routing, Stateful};
+use smallvec::{SmallVec, smallvec};
 
 use super::observe::{Observed, plan_command};
 use super::scripts::{Scripts, in_own_database};
 use super::watching;
 use crate::batch::Frames;
 use crate::call::{Call, Replies};
+use crate::chain::SHARED_BYTES_MIN;
 use crate::context::{Context, Event};
 use crate::effect::forms::Form;
 use crate::effect::{ABSENT, FUNCTIONS, Value, integer, move_into, name_in, write_flush};
@@ -25,6 +27,9 @@ use crate::replica::flight::Flight;
 use crate::replica::flush::flushed_by;
 use crate::replica::job::{Job, Running};
 use crate::view::View;
+
+/// The requests of one call.
+pub(in crate::replica) type Plan = SmallVec<[Planned; 2]>;
 
 #[derive(Clone)]
 pub(in crate::replica) enum Planned {
@@ -64,12 +69,23 @@ pub(in crate::replica) enum Planned {
     Exec,
 }
 
+impl Planned {
+    /// Returns true for a read that behaves the same outside a transaction. A command that may block does not.
+    pub(in crate::replica) fn is_simple_read(&self) -> bool {
+        let Planned::Command { command, .. } = self else { return false };
+        command.kind == Access::Read
+            && matches!(command.routing, Routing::Normal)
+            && !matches!(command.keys, Keys::Streams)
+            && !command.has_own_types()
+    }
+}
+
 impl Replica {
     pub(in crate::replica) fn plan_call(&mut self, job: Job, flight: &mut Flight, cx: &mut Context) -> Running {
         let (call, start) = (job.call.clone(), flight.batch.count());
         // Growing these buffers step by step would cost as much as planning the requests.
-        let expected = 1 + call.frames.len().min(8192) / 64;
-        let mut requests = Vec::with_capacity(expected);
+        let expected = 1 + call.clients().max(call.frames.len().min(8192) / 128);
+        let mut requests = Plan::with_capacity(expected);
         flight.batch.reserve(call.frames.len(), expected);
         flight.written.reserve(if call.has_writes { 24 * expected } else { 0 });
         let refused_deletions = self.refused_deletions(&call);
@@ -78,7 +94,7 @@ impl Replica {
         if refused_deletions.is_none() && !call.guards.iter().all(|guard| cx.watches.holds(guard, cx.now)) {
             return Running {
                 job,
-                requests: vec![Planned::Known(b"*-1\r\n")],
+                requests: smallvec![Planned::Known(b"*-1\r\n")],
                 commands: start..start,
                 is_awaited: true,
                 is_repeatable: false,
@@ -137,7 +153,12 @@ impl Replica {
                     }
                 }
                 Ok((request, _)) if request.command.runs_script() => {
-                    self.plan_script(request, (&call, &scripts), flight, cx)
+                    let at = flight.batch.count();
+                    let planned = self.plan_script(request, (&call, &scripts), flight, cx);
+                    if let Planned::Script { is_resp3, .. } = planned {
+                        flight.batch.note_script(at + usize::from(is_resp3));
+                    }
+                    planned
                 }
                 Ok((request, _)) => self.plan_request(request, &call, flight, cx),
             };
@@ -221,11 +242,13 @@ impl Replica {
         effects: &mut Vec<u8>,
         cx: &mut Context,
     ) -> Vec<Replies> {
-        let (mut answers, mut recorded) = (Vec::with_capacity(flight.jobs.len()), 0);
+        let (mut answers, mut recorded) = (std::mem::take(&mut flight.answers), 0);
         let (mut failed_loads, mut returned) = (Vec::new(), Vec::new());
+        let mut out = std::mem::take(&mut flight.replies);
         for running in &flight.jobs {
+            out.clear();
             let (recorded_before, mut lacks_script) = (recorded, false);
-            let (mut out, mut guards, mut aborted) = (Vec::with_capacity(8 * running.requests.len()), Vec::new(), None);
+            let (mut guards, mut aborted) = (Vec::new(), None);
             let (database, frames) = (running.job.call.database(), &running.job.call.frames[..]);
             for planned in &running.requests {
                 let (start, mut unchanged) = (effects.len(), Vec::new());
@@ -318,9 +341,15 @@ impl Replica {
             if lacks_script && running.is_repeatable && running.is_awaited && recorded == recorded_before {
                 returned.push(running.task());
             } else {
-                answers.push(Replies { guards, ..Replies::of(out) });
+                let frames = match &out[..] {
+                    b"+OK\r\n" => Bytes::from_static(b"+OK\r\n"),
+                    short if short.len() < SHARED_BYTES_MIN => Bytes::copy_from_slice(short),
+                    _ => std::mem::take(&mut out).into(),
+                };
+                answers.push(Replies { guards, ..Replies::of(frames) });
             }
         }
+        flight.replies = out;
         flight.jobs.retain(|running| !returned.contains(&running.task()));
         cx.events.extend(returned.into_iter().map(Event::Returned));
         answers

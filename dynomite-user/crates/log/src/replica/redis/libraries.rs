@@ -17,6 +17,10 @@ pub struct Libraries {
 }
 
 impl Libraries {
+    pub fn is_idle(&self) -> bool {
+        !self.is_unchecked && self.bare.is_empty()
+    }
+
     /// The libraries may have changed.
     pub fn invalidate(&mut self) {
         self.is_unchecked = true;

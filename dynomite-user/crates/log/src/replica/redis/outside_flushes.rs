@@ -1,7 +1,7 @@
 //! Notices that another client has flushed the datastore, before a decision is made from the emptied database.
 //!
-//! `INFO commandstats` counts the flushes, but costs too much for each batch. So a batch reads DBSIZE before decisions,
-//! and before the writes at `dc_one` that choose something, such as the next holder of a lock.
+//! `INFO commandstats` counts the flushes, but costs too much for each batch. So a batch reads DBSIZE with decisions,
+//! and with the writes at `dc_one` that choose something, such as the next holder of a lock.
 //! If that has fallen under half, the replies wait for such an INFO. Deletions, expiry and eviction thus cost one round trip, and
 //! only a flush makes the batch void. The count does not say which database was flushed, so `audit` compares each one.
 
@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::info_fields::{keyspace, value_of};
 use dynomite_protocol::{Database, Databases};
+use smallvec::SmallVec;
 
 use crate::batch::{Frames, Progress};
 use crate::call::Call;
@@ -62,7 +63,9 @@ pub struct FlushCheck {
     before_info: u64,
     own: u64,
     /// The position of the DBSIZE of each database, and then its reply.
-    sizes: Vec<(u8, usize, Option<u64>)>,
+    sizes: SmallVec<[(u8, usize, Option<u64>); 1]>,
+    /// The databases whose DBSIZE follows the calls, because those only read them.
+    unsized_reads: SmallVec<[Database; 8]>,
     /// The replies of the batch, while it waits for the count.
     held: Option<Vec<u8>>,
     /// The count behind the batch. `Some(None)`: the datastore has not told it.
@@ -222,7 +225,7 @@ impl OutsideFlushes {
         }
         if asks {
             check.held = Some(replies.to_vec());
-            encode::command(&[&b"INFO"[..], b"commandstats"], &mut cx.out.to_datastore);
+            encode::command(&[&b"INFO"[..], b"commandstats"], cx.out.to_datastore.tail());
         }
         asks
     }
@@ -233,8 +236,27 @@ impl OutsideFlushes {
     }
 }
 
+impl Flight {
+    fn push_size(&mut self, database: Database) {
+        self.batch.select(database);
+        self.flush_check.sizes.push((database.number(), self.batch.count(), None));
+        self.batch.push(b"*1\r\n$6\r\nDBSIZE\r\n");
+    }
+
+    /// Adds DBSIZE after the calls that only read. Outside a transaction an earlier one could precede the flush.
+    pub(in crate::replica) fn push_sizes(&mut self) {
+        while let Some(database) = self.flush_check.unsized_reads.pop() {
+            self.push_size(database);
+        }
+    }
+
+    pub(in crate::replica) fn ends_with_size(&self) -> bool {
+        self.flush_check.sizes.last().is_some_and(|(_, at, _)| at + 1 == self.batch.count())
+    }
+}
+
 impl Replica {
-    /// Adds DBSIZE before the first call that needs it in its database, which is selected. Returns true if it has.
+    /// Adds DBSIZE before the first write that needs it in its database, which is selected. Returns true if it has.
     pub(in crate::replica) fn plan_size(&self, call: &Call, flight: &mut Flight, view: &View) -> bool {
         let database = call.database();
         let is_due = (flight.decides() || call.needs_leader)
@@ -242,11 +264,16 @@ impl Replica {
             && self.audit.flushes.expected.is_some()
             && self.is_audited(view)
             && view.has_other_copy();
-        if is_due {
-            flight.flush_check.sizes.push((database.number(), flight.batch.count(), None));
-            flight.batch.push_words(&[b"DBSIZE"]);
+        if !is_due {
+            return false;
         }
-        is_due
+        flight.flush_check.unsized_reads.retain(|other| *other != database);
+        if call.has_writes {
+            flight.push_size(database);
+        } else {
+            flight.flush_check.unsized_reads.push(database);
+        }
+        call.has_writes
     }
 
     /// Returns true if the calls of this batch may have met a flushed database. Call it before the batch's INFO is read.

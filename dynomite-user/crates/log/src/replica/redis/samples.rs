@@ -41,6 +41,10 @@ enum Step {
 }
 
 impl Samples {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub fn serve(&mut self, to: NodeId, id: u64, class: Class, cursor: Bytes) {
         self.0.retain(|lookup| lookup.to != to);
         self.0.push(Lookup { to, id, class, cursor, step: Step::Due });

@@ -12,7 +12,7 @@ use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::resp::{encode, transaction};
 use dynomite_protocol::{Kind, Request, ScriptUse};
 
-use super::calls::Planned;
+use super::calls::{Plan, Planned};
 use crate::batch::Batch;
 use crate::call::Call;
 use crate::context::Context;
@@ -33,7 +33,7 @@ pub(in crate::replica) struct Scripts {
 
 impl Scripts {
     /// Loads the scripts that a call needs. These commands belong to no request, so they stay if the datastore refuses one.
-    pub fn plan(call: &Call, requests: &mut Vec<Planned>, flight: &mut Flight, cx: &mut Context) -> Scripts {
+    pub fn plan(call: &Call, requests: &mut Plan, flight: &mut Flight, cx: &mut Context) -> Scripts {
         let (mut targets, mut has_other_writes, mut has_text) = (Vec::new(), false, false);
         transaction::each_or_name(&call.frames, |request| {
             let Ok(request) = request else { return };

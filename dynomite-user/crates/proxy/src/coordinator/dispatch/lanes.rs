@@ -1,26 +1,33 @@
 //! Collects the requests of clients into calls for the log's writer.
 //! Owns: their order. A client has one call in progress for each shard, and its next requests form the next call meanwhile.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::hash_map::Entry;
 
 use dynomite_base::Moment;
-use dynomite_log::call::{Call, Caller, Outcome, Submission};
+use dynomite_log::call::{Call, Caller, Failure, Outcome, Submission};
 use dynomite_ring::TokenSet;
+use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
 
-use crate::coordinator::dispatch::shared_calls::SharedCalls;
+use crate::coordinator::dispatch::shared_calls::Group;
 use crate::coordinator::effects::ClientId;
 use crate::coordinator::run::in_flight::Ticket;
 
 /// A call takes no further request beyond these sizes, so that one client does not fill a batch.
 const REQUESTS_MAX: usize = 512;
 const BYTES_MAX: usize = 1 << 20;
+/// So many answered runs are kept for their buffers, if those are short.
+const SPARE_RUNS_MAX: usize = 256;
+const SPARE_BYTES_MAX: usize = 4 << 10;
+/// A run looks for its call among so many newest ones.
+const GROUPS_SEARCHED: usize = 32;
 
 /// The id of a client's session, and that of a shard.
 pub(crate) type Lane = (u64, u64);
 
-/// The requests of one call.
+/// The requests of one client in one call.
 pub(crate) struct Run {
-    /// It gets its frames when it is submitted.
+    /// It gets its frames when it is submitted, unless the run `may_share`.
     pub call: Call,
     pub frames: Vec<u8>,
     pub tokens: TokenSet,
@@ -33,20 +40,26 @@ pub(crate) struct Run {
     pub is_closed: bool,
     /// A request may add an element for which another client waits.
     pub may_push: bool,
+    /// The runs of other clients may have the same call.
+    pub may_share: bool,
+    pub lane: Lane,
 }
 
 #[derive(Default)]
 pub(crate) struct Lanes {
     /// A lane exists while it has a call in progress, or is in `due`.
-    queued: BTreeMap<Lane, VecDeque<Run>>,
+    queued: FxHashMap<Lane, SmallVec<[Box<Run>; 2]>>,
     /// The newest run of one lane. It is not in `queued`, so a pipeline needs no lookup.
-    open: Option<(Lane, Run)>,
+    open: Option<Box<Run>>,
     due: Vec<Lane>,
-    in_progress: BTreeMap<u64, (Lane, Run)>,
+    /// The calls that `take_submissions` is making.
+    groups: Vec<Group>,
+    in_progress: FxHashMap<u64, Group>,
     bytes_in_progress: usize,
     last_number: u64,
     others: Vec<Submission>,
-    pub shared: SharedCalls,
+    #[expect(clippy::vec_box, reason = "the boxes are used again")]
+    spare: Vec<Box<Run>>,
 }
 
 impl Lanes {
@@ -56,12 +69,21 @@ impl Lanes {
         let has_room = |run: &Run| {
             !run.is_closed && run.tickets.len() < REQUESTS_MAX && run.frames.len() < BYTES_MAX && joins(run)
         };
-        if !self.open.as_ref().is_some_and(|(open, run)| *open == lane && has_room(run)) {
+        if !self.open.as_ref().is_some_and(|run| run.lane == lane && has_room(run)) {
             self.close_open();
-            let queue = self.queued.get_mut(&lane).filter(|queue| queue.back().is_some_and(has_room));
-            self.open = queue.and_then(VecDeque::pop_back).map(|run| (lane, run));
+            let queue = self.queued.get_mut(&lane).filter(|queue| queue.last().is_some_and(|run| has_room(run)));
+            self.open = queue.and_then(SmallVec::pop);
         }
-        &mut self.open.get_or_insert_with(|| (lane, new())).1
+        self.open.get_or_insert_with(|| {
+            let mut new = Run { lane, ..new() };
+            let Some(mut spare) = self.spare.pop() else { return Box::new(new) };
+            if new.tickets.is_empty() {
+                std::mem::swap(&mut new.frames, &mut spare.frames);
+                std::mem::swap(&mut new.tickets, &mut spare.tickets);
+            }
+            *spare = new;
+            spare
+        })
     }
 
     /// Adds a run to a lane. Unless it is closed, it joins the newest one there if both have the same level and database.
@@ -73,6 +95,7 @@ impl Lanes {
         if let Some(run) = unplaced {
             last.frames.extend(run.frames);
             last.tickets.extend(run.tickets);
+            last.may_share = false;
             last.may_push |= run.may_push;
             last.call.needs_leader |= run.call.needs_leader;
             last.call.has_writes |= run.call.has_writes;
@@ -83,16 +106,17 @@ impl Lanes {
 
     /// Returns the run that `run_for` has just returned.
     pub fn newest(&mut self) -> Option<&mut Run> {
-        self.open.as_mut().map(|(_, run)| run)
+        self.open.as_deref_mut()
     }
 
     fn close_open(&mut self) {
-        if let Some((lane, run)) = self.open.take() {
+        if let Some(run) = self.open.take() {
+            let lane = run.lane;
             let new = || {
                 self.due.push(lane);
-                VecDeque::new()
+                SmallVec::new()
             };
-            self.queued.entry(lane).or_insert_with(new).push_back(run);
+            self.queued.entry(lane).or_insert_with(new).push(run);
         }
     }
 
@@ -100,32 +124,36 @@ impl Lanes {
     pub fn send(&mut self, run: Option<Run>, submission: impl FnOnce(Option<Caller>) -> Submission) {
         let caller = run.map(|run| {
             self.last_number += 1;
-            self.bytes_in_progress += run.call.frames.len();
-            self.in_progress.insert(self.last_number, ((0, u64::MAX), run));
+            self.in_progress.insert(self.last_number, Group::of(Box::new(Run { lane: (0, u64::MAX), ..run }), 0));
             Caller { worker: 0, number: self.last_number }
         });
         self.others.push(submission(caller));
     }
 
-    /// Returns what the writer must get now.
     #[inline]
+    pub fn has_submissions(&self) -> bool {
+        self.open.is_some() || !self.due.is_empty() || !self.others.is_empty()
+    }
+
+    /// Returns what the writer must get now.
     pub fn take_submissions(&mut self, worker: u32, now: Moment) -> Vec<Submission> {
         self.close_open();
-        let mut submissions = Vec::new();
         for lane in self.due.drain(..) {
-            let Some(mut run) = self.queued.get_mut(&lane).and_then(VecDeque::pop_front) else {
-                self.queued.remove(&lane);
-                continue;
-            };
+            let run = self.queued.get_mut(&lane).expect("a due lane has a run").remove(0);
+            let timeout = run.call.timeout.saturating_sub(now.since(run.timed_from).as_millis() as u32);
+            let searched = if run.may_share { GROUPS_SEARCHED } else { 0 };
+            match self.groups.iter_mut().rev().take(searched).find(|group| group.admits(&run, timeout)) {
+                Some(group) => group.add(run, timeout),
+                None => self.groups.push(Group::of(run, timeout)),
+            }
+        }
+        let mut submissions = Vec::with_capacity(self.groups.len());
+        for mut group in self.groups.drain(..) {
             self.last_number += 1;
-            run.call.frames = std::mem::take(&mut run.frames).into();
-            (run.call.requests, run.call.started) = (run.tickets.len() as u32, Some(run.started));
-            self.bytes_in_progress += run.call.frames.len();
-            let waited = now.since(run.timed_from).as_millis() as u32;
-            let scripts = std::mem::take(&mut run.call.scripts);
-            let call = Call { timeout: run.call.timeout.saturating_sub(waited), scripts, ..run.call.clone() };
-            submissions.push(Submission::Call(Caller { worker, number: self.last_number }, call, run.tokens.clone()));
-            self.in_progress.insert(self.last_number, (lane, run));
+            self.bytes_in_progress += group.bytes;
+            let caller = Caller { worker, number: self.last_number };
+            submissions.push(Submission::Call(caller, group.make_call(), group.runs[0].tokens.clone()));
+            self.in_progress.insert(self.last_number, group);
         }
         for mut submission in self.others.drain(..) {
             if let Submission::Unblock { caller: Some(caller), .. } = &mut submission {
@@ -144,16 +172,39 @@ impl Lanes {
         self.in_progress.is_empty() && self.queued.is_empty() && self.open.is_none()
     }
 
-    /// The writer has answered a call. Returns the id of its client's session, and its requests.
-    pub fn end(&mut self, number: u64, outcome: &Outcome, now: Moment) -> Option<(u64, Run)> {
-        let (lane, run) = self.in_progress.remove(&number)?;
-        self.bytes_in_progress -= run.call.frames.len();
+    /// The writer has answered a call. Returns its runs, unless each of them is sent again by itself.
+    pub fn end(&mut self, number: u64, outcome: &Outcome, now: Moment) -> Option<Group> {
+        let group = self.in_progress.remove(&number)?;
+        self.bytes_in_progress -= group.bytes;
         self.close_open();
-        // After a failure the next call gets no new time, so that an outage fails a whole pipeline within one timeout.
-        if let Some(next) = self.queued.get_mut(&lane).and_then(VecDeque::front_mut) {
-            next.timed_from = if outcome.is_ok() { now } else { next.timed_from.max(run.timed_from) };
+        if matches!(outcome, Err(Failure::Unshared)) && group.runs.len() > 1 {
+            for mut run in group.runs {
+                run.may_share = false;
+                self.due.push(run.lane);
+                self.queued.entry(run.lane).or_default().insert(0, run);
+            }
+            return None;
         }
-        self.due.push(lane);
-        Some((lane.0, run))
+        for run in &group.runs {
+            let Entry::Occupied(mut queue) = self.queued.entry(run.lane) else { continue };
+            let Some(next) = queue.get_mut().first_mut() else {
+                queue.remove();
+                continue;
+            };
+            // After a failure the next call gets no new time, so that an outage fails a whole pipeline within one timeout.
+            next.timed_from = if outcome.is_ok() { now } else { next.timed_from.max(run.timed_from) };
+            self.due.push(run.lane);
+        }
+        Some(group)
+    }
+
+    /// Takes back a run whose requests are answered.
+    #[inline]
+    pub fn recycle(&mut self, mut run: Box<Run>) {
+        if (1..=SPARE_BYTES_MAX).contains(&run.frames.capacity()) && self.spare.len() < SPARE_RUNS_MAX {
+            run.frames.clear();
+            run.tickets.clear();
+            self.spare.push(run);
+        }
     }
 }

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use dynomite_base::{Moment, StageTimes, Stat};
-use dynomite_log::call::{self, Level, Outcome};
+use dynomite_log::Frames;
+use dynomite_log::call::{self, Level, Outcome, Replies};
 use dynomite_log::memcached::reply_for_client;
 use dynomite_protocol::resp::scan::ReplyScanner;
 use dynomite_protocol::resp::{give_back, transaction};
@@ -21,6 +22,15 @@ fn within(bytes_max: usize, reply: Reply<'_>, protocol: Protocol) -> Reply<'_> {
     if reply.frame.len() > bytes_max { reply_too_large(protocol) } else { reply }
 }
 
+/// The answer to a call, as far as it concerns one run.
+struct Answer<'a> {
+    replies: &'a Replies,
+    /// The replies to the run's own requests.
+    frames: &'a [u8],
+    /// The reply to each request if the call has failed. It is empty otherwise.
+    error: &'a [u8],
+}
+
 impl Coordinator {
     /// The writer has answered a call.
     pub fn on_call_answered(
@@ -31,32 +41,52 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
-        if let Some(parts) = self.lanes.shared.split(number, &outcome) {
-            let answer = |(number, outcome)| self.on_call_answered(number, outcome, reply_bytes_max, now, effects);
-            return parts.into_iter().for_each(answer);
-        }
-        let Some((id, run)) = self.lanes.end(number, &outcome, now) else { return };
-        if run.call.level != Level::One && run.call.wait.is_none() {
-            self.stats
-                .add(if outcome.is_ok() { Stat::quorum_agreed } else { Stat::quorum_lost }, run.tickets.len() as u64);
-        }
+        let Some(group) = self.lanes.end(number, &outcome, now) else { return };
         let mut error = Vec::new();
         let replies = outcome.unwrap_or_else(|failure| {
-            self.stats.add(Stat::forward_error, run.tickets.len() as u64);
             write_error(Protocol::Resp, failure.text(), &mut error);
-            call::Replies::default()
+            Replies::default()
         });
-        let mut state = client_mut(&mut self.clients, run.client).filter(|state| state.session.id() == id);
+        self.stats.set_stages(replies.stages);
+        let is_shared = group.runs.len() > 1;
+        let mut rest = Frames(&replies.frames);
+        for run in group.runs {
+            let mut frames = rest.0;
+            if is_shared {
+                frames = &frames[..rest.by_ref().take(run.tickets.len()).map(<[u8]>::len).sum()];
+            }
+            self.answer_run(&run, Answer { replies: &replies, frames, error: &error }, reply_bytes_max, now, effects);
+            self.lanes.recycle(run);
+        }
+        self.stats.set_stages(StageTimes::default());
+    }
+
+    fn answer_run(
+        &mut self,
+        run: &Run,
+        Answer { replies, frames, error }: Answer<'_>,
+        reply_bytes_max: usize,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) {
+        let requests = run.tickets.len();
+        if run.call.level != Level::One && run.call.wait.is_none() {
+            self.stats.add(if error.is_empty() { Stat::quorum_agreed } else { Stat::quorum_lost }, requests as u64);
+        }
+        if !error.is_empty() {
+            self.stats.add(Stat::forward_error, requests as u64);
+        }
+        let mut state = client_mut(&mut self.clients, run.client).filter(|state| state.session.id() == run.lane.0);
         if let Some(state) = &mut state {
-            state.logged.window.on_replies(state.logged.outstanding, run.tickets.len(), replies.frames.len());
-            state.logged.outstanding -= run.tickets.len();
+            state.logged.window.on_replies(state.logged.outstanding, requests, frames.len());
+            state.logged.outstanding -= requests;
             state.logged.is_unapplied |= replies.is_unapplied;
             state.logged.wait.take_if(|_| run.call.wait.is_some());
-            for write in replies.last_writes {
+            for write in &replies.last_writes {
                 match state.logged.last_writes.iter_mut().find(|known| known.tokens.id() == write.tokens.id()) {
                     // The next write may be executed by a replica that lacks this one.
                     Some(known) => known.entries.join(&write.entries),
-                    None => state.logged.last_writes.push(write),
+                    None => state.logged.last_writes.push(write.clone()),
                 }
             }
             let is_watch = run.is_closed
@@ -65,15 +95,14 @@ impl Coordinator {
             if is_watch && replies.guards.is_empty() {
                 state.begun.lose_watch();
             }
-            state.logged.guards.extend(replies.guards);
+            state.logged.guards.extend_from_slice(&replies.guards);
         }
         let has_client = state.is_some();
         let turns = state.filter(|_| run.call.wait.is_some()).and_then(|state| state.logged.turns.take());
-        self.stats.set_stages(replies.stages);
-        let mut rest: &[u8] = &replies.frames;
+        let mut rest = frames;
         let mut next_reply = || match ReplyScanner::default().scan(rest) {
             Scanned::Reply { len, is_error } => Reply { frame: rest.split_off(..len).unwrap_or_default(), is_error },
-            _ => Reply { frame: &error, is_error: true },
+            _ => Reply { frame: error, is_error: true },
         };
         // The requests of a series repeat their ticket.
         for ticket in run.tickets.chunk_by(Ticket::eq).map(|same| same[0]) {
@@ -110,19 +139,18 @@ impl Coordinator {
                 self.take_back(ticket, &whole, now, effects);
                 continue;
             }
-            if run.call.wait.is_some() && !self.end_logged_wait(&run, has_client, ticket, reply, now, effects) {
+            if run.call.wait.is_some() && !self.end_logged_wait(run, has_client, ticket, reply, now, effects) {
                 continue;
             }
             let reply = within(reply_bytes_max, reply, Protocol::Resp);
             match self.flight.tickets.get(ticket).map(|entry| &entry.work) {
                 Some(Work::Transaction(_)) => {
-                    self.publish_to_other_shards(&run.call.frames, &run, reply, now, effects);
+                    self.publish_to_other_shards(&run.call.frames, run, reply, now, effects);
                     self.on_stateful_reply(ticket, reply, now, effects);
                 }
                 _ => self.close(ticket, reply, now, effects),
             }
         }
-        self.stats.set_stages(StageTimes::default());
     }
 
     /// Returns false if the ticket is closed already.

@@ -27,6 +27,7 @@ use crate::coordinator::Coordinator;
 use crate::coordinator::classify::Route;
 use crate::coordinator::clients::{ClientState, Requester, client_mut, transform_of};
 use crate::coordinator::dispatch::lanes::Run;
+use crate::coordinator::dispatch::shared_calls::may_share;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::plan::scripts::without_writes;
 use crate::coordinator::run::in_flight::{NO_DEADLINE, Ticket};
@@ -93,6 +94,8 @@ fn new_run(client: ClientId, tokens: &TokenSet, level: Level, timeout: Duration,
         timed_from: now,
         is_closed: false,
         may_push: false,
+        may_share: false,
+        lane: (0, 0),
     }
 }
 
@@ -284,6 +287,7 @@ impl Coordinator {
                 && !(is_contested && *may_push)
         };
         let run = self.lanes.run_for((id, tokens.id()), joins, || new_run(client, tokens, level, timeout, now));
+        run.may_share = (run.may_share || run.tickets.is_empty()) && may_share(request) && !is_watching && !is_cached;
         run.call.has_flush |= command.has(Flags::WRITES_ALL_KEYS);
         run.frames.extend_from_slice(request.frame);
         run.tickets.push(ticket);
@@ -318,6 +322,7 @@ impl Coordinator {
             run.frames.extend_from_slice(request.frame);
             run.call.has_writes |= request.command.kind == Kind::Write;
             run.may_push |= request.command.kind == Kind::Write;
+            run.may_share &= may_share(request);
             run.call.needs_leader |= dynomite_log::needs_leader(request);
         }
     }
@@ -377,10 +382,8 @@ impl Coordinator {
     #[inline]
     pub fn take_submissions(&mut self, worker: u32, now: Moment) -> Option<Vec<Submission>> {
         let logs = Some(self.control.replication.mode.logs()).filter(|logs| *logs > 0)?;
-        let mut submissions = self.lanes.take_submissions(worker, now);
-        if submissions.len() > 1 && self.settings.protocol == Protocol::Memcache {
-            submissions = self.lanes.shared.join(submissions);
-        }
+        let submissions =
+            if self.lanes.has_submissions() { self.lanes.take_submissions(worker, now) } else { Vec::new() };
         if self.logs_left < logs && matches!(self.control.replication.mode.phase(), Phase::Ending | Phase::Plain) {
             self.leave_log(logs);
         }

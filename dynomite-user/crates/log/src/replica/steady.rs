@@ -1,0 +1,89 @@
+//! The steps of a replica that a healthy request needs. `Replica::review` has them too, among the steps that handle faults.
+
+use std::collections::VecDeque;
+
+use super::batches::IDLE_PERIOD;
+use super::flight::Flight;
+use super::{Job, Replica};
+use crate::context::Context;
+use crate::message::Fitness;
+use crate::phase::Stop;
+use crate::rules::invariant;
+use crate::view::View;
+
+impl Replica {
+    /// Logs what has arrived, commits what a majority has, and releases the replies that have waited for that.
+    #[inline]
+    pub fn serve(&mut self, cx: &mut Context) {
+        self.accept_arrivals(cx);
+        let demand = self.demand(cx.now);
+        if self.election.has_work(demand, cx.now) {
+            self.election.advance(demand, &mut self.store, cx);
+        }
+        self.confirm(cx);
+    }
+
+    /// Entries come before decisions, which wait for the entries that they have seen.
+    #[inline]
+    pub(super) fn accept_arrivals(&mut self, cx: &mut Context) {
+        self.accept_entries(cx);
+        while self.election.accept_appends(&mut self.store, cx) && self.accept_entries(cx) {}
+    }
+
+    /// Rolled back decisions taint their keys before the leader is told whether this replica is clean. Replies leave only
+    /// after that, when the fate of their decisions is known.
+    pub(super) fn confirm(&mut self, cx: &mut Context) {
+        self.take_void(cx);
+        let is_clean = self.is_clean();
+        self.election.acknowledge(is_clean, cx);
+        if !self.held.is_empty() {
+            self.release_held(cx);
+        }
+        invariant!(self.store.logged().includes(&self.applied), "a datastore gets only entries that the log has");
+    }
+
+    /// Sends a batch if a call or an entry needs one. A steady replica has no other reason for it.
+    #[inline]
+    pub fn send_batch_if_needed(&mut self, jobs: &mut VecDeque<Job>, cx: &mut Context) {
+        if !self.session.is_idle() {
+            return;
+        }
+        self.pass_executed_entries();
+        if !jobs.is_empty() || self.applied != *self.store.logged() || self.has_own_commands(cx) {
+            self.send_batch(jobs, cx);
+        }
+    }
+
+    fn has_own_commands(&self, cx: &Context) -> bool {
+        self.holds_entries || !cx.cached_reads.is_empty() || self.pace.idle_for(cx.now) >= IDLE_PERIOD
+    }
+
+    /// Returns true if the replies that are awaited concern only calls and entries.
+    #[inline]
+    pub fn has_routine_batch(&self) -> bool {
+        self.session.flight().is_some_and(Flight::is_routine)
+    }
+
+    /// Returns true if `review` would do no more than `serve`.
+    pub fn is_steady(&self, view: &View) -> bool {
+        let is_healthy = self.fitness(view) == Fitness::Fit
+            && self.phase.stop() == Stop::Running
+            && self.election.is_steady(view)
+            && self.rivals.is_empty()
+            && !self.markers.lacks_warning(&view.clocks);
+        let needs_no_repair = self.dirty.is_empty()
+            && self.audit.is_idle(view.now)
+            && self.bridge.is_idle()
+            && !self.streams.is_fetching()
+            && !self.streams.is_hurried()
+            && self.has_room_in_memory(view);
+        let has_no_task =
+            self.listing.is_none() && self.questions.is_empty() && self.samples.is_empty() && self.libraries.is_idle();
+        // A leader may have to hand over because its datastore lags, and a former one has a batch that it cannot propose.
+        let keeps_role = match self.election.led_term() {
+            Some(_) => self.applied == *self.store.logged() || !self.lags(view),
+            None => !self.session.flight().is_some_and(Flight::decides),
+        };
+        is_healthy && needs_no_repair && has_no_task && keeps_role
+    }
+}

@@ -1,0 +1,81 @@
+//! The allocations and the datastore commands of a quorum request at a follower, over all three nodes.
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Instant;
+
+use dynomite_tests::resp::words;
+use dynomite_tests::{Client, Datastore, Kind, Shape, TIMEOUT, cluster, node, until};
+
+use crate::{allocated, start};
+
+/// The command, its clients, and its budgets of allocations and of datastore commands.
+const BUDGETS: [(&str, usize, f64, f64); 4] =
+    [("GET", 1, 13.0, 2.0), ("SET", 1, 32.0, 8.0), ("GET", 50, 2.0, 1.1), ("SET", 50, 4.0, 0.5)];
+/// The marker's checks, the followers' batches and the reports cost so many allocations and commands a second.
+const PERIODIC: f64 = 2000.0;
+/// Other tasks and a busy machine only add to the counts, so the cheapest of so many parts counts.
+const PARTS: usize = 30;
+const ROUNDS: usize = 100;
+
+fn count(datastore: &mut Client, field: &str) -> usize {
+    let info = datastore.ask("INFO stats").text();
+    info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok()).expect("INFO has the field")
+}
+
+fn connect(address: SocketAddr) -> TcpStream {
+    let stream = TcpStream::connect(address).expect("connects");
+    stream.set_nodelay(true).expect("nodelay");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("timeout");
+    stream
+}
+
+pub fn check() {
+    let Some(datastores) = (0..3).map(|_| Datastore::redis()).collect::<Option<Vec<_>>>() else { return };
+    let lines = ["replication: log", "workers: 1", "read_consistency: dc_quorum", "write_consistency: dc_quorum"];
+    let shape = lines.into_iter().fold(Shape::redis(1, 3, 1), Shape::line);
+    let places = cluster::places(&shape);
+    let settings = [0, 1, 2].map(|at| cluster::settings(&shape, &places[at], &places, Some(&datastores[at])));
+    let follower = settings.each_ref().map(start)[2];
+    until("the follower serves", || node::serves(follower, Kind::Redis));
+    let mut direct: Vec<Client> = datastores.iter().map(Datastore::client).collect();
+    let value = "v".repeat(100);
+    let mut client = Client::connect(follower);
+    until("the first node leads", || {
+        let before = count(&mut direct[0], "keyspace_hits");
+        client.ask(&format!("SET key {value}"));
+        client.ask(&format!("MGET{}", " key".repeat(100)));
+        count(&mut direct[0], "keyspace_hits") >= before + 100
+    });
+
+    let mut measured = BUDGETS;
+    for (command, clients, allocations, commands) in &mut measured {
+        let (request, expected) = match *command {
+            "GET" => (words("GET key"), format!("$100\r\n{value}\r\n")),
+            _ => (words(&format!("SET key {value}")), "+OK\r\n".to_owned()),
+        };
+        let mut streams: Vec<TcpStream> = (0..*clients).map(|_| connect(follower)).collect();
+        let mut reply = vec![0; expected.len()];
+        let mut executed = || direct.iter_mut().map(|one| count(one, "total_commands_processed")).sum::<usize>();
+        (*allocations, *commands) = (f64::MAX, f64::MAX);
+        for _ in 0..PARTS {
+            let start = Instant::now();
+            let before = (executed(), allocated());
+            for _ in 0..ROUNDS {
+                for stream in &mut streams {
+                    stream.write_all(&request).expect("written");
+                }
+                for stream in &mut streams {
+                    stream.read_exact(&mut reply).expect("answered");
+                    assert_eq!(reply, expected.as_bytes());
+                }
+            }
+            let requests = (ROUNDS * *clients) as f64;
+            let periodic = PERIODIC * start.elapsed().as_secs_f64();
+            *allocations = allocations.min(((allocated() - before.1) as f64 - periodic) / requests);
+            *commands = commands.min(((executed() - before.0) as f64 - periodic) / requests);
+        }
+    }
+    println!("{measured:.1?}");
+    assert!(measured.iter().zip(BUDGETS).all(|(one, budget)| one.2 <= budget.2 && one.3 <= budget.3), "{measured:.1?}");
+}
