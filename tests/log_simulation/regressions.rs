@@ -18,6 +18,7 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (WIDE + 1, &[], &[Branch::GapWhileWhole]),
     (WIDE + 97, &[], &[Branch::ReplyBeforeGoodbye]),
     (WIDE + 1633, &[], &[Branch::EqualDirtyValue]),
+    (WIDE + 2715, &[], &[Branch::EvictedBeforeImage]),
     (WIDE + 9021, &[], &[Branch::UpdateAheadOfDeadline, Branch::BatchWithoutCommand, Branch::InheritedDeadline]),
     (WIDE + 9917, &[], &[Branch::ExtensionAfterReply]),
     (STABLE + FIRST_WITH_CHANGES + 9, &[JoinEverywhere, DiskLost, Kill, Isolate, Start], &[Branch::UnknownHolder]),

@@ -3,6 +3,8 @@
 /// A situation in which the log once had a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Branch {
+    /// The datastore has evicted a key whose image is due, and a decision needs that key.
+    EvictedBeforeImage,
     /// The source of a rebuild is flushed between two steps of its scan.
     ScanAfterFlush,
     /// A rebuild that keeps unlogged writes meets a value that is dirty at its source, too.
