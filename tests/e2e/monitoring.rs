@@ -182,6 +182,7 @@ const AFTER_EVENTS: &[&str] = &[
     "dynomite_admin_refused_total",
     "dynomite_late_replies_total",
     "dynomite_cache_",
+    "dynomite_client_memory_",
     "dynomite_hot_keys_",
     "dynomite_keys_",
     "dynomite_heal",

@@ -445,6 +445,6 @@ mod tests {
         recovered.read(&file).unwrap();
         assert!(recovered.is_damaged && recovered.entries.is_empty());
         assert_eq!(Recovered::default().read(b"dynomite log 6\nrecords"), Err(NewerFormat));
-        assert_eq!([Version::OLDEST, Version::NEWEST].map(header), [HEADER, b"dynomite log 4\n"]);
+        assert_eq!([Version::OLDEST, Version::NEWEST].map(header), [HEADER, b"dynomite log 5\n"]);
     }
 }

@@ -218,11 +218,11 @@ mod tests {
         assert!(node.understands(NodeId(1)));
         node.adopt(Version::NEWEST);
         assert!(!node.understands(NodeId(1)));
-        node.on_announcement(NodeId(1), Announcement { reads: Version(9), ..Announcement::default() });
+        node.on_announcement(NodeId(1), Announcement { reads: Version(10), ..Announcement::default() });
         assert!(node.understands(NodeId(1)));
         node.on_announcement(
             NodeId(1),
-            Announcement { reads: Version(9), uses: Version(9), ..Announcement::default() },
+            Announcement { reads: Version(10), uses: Version(10), ..Announcement::default() },
         );
         assert_eq!((node.understands(NodeId(1)), node.in_use()), (false, Version::NEWEST));
     }
