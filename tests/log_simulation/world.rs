@@ -203,7 +203,7 @@ impl World {
         let settings = Settings {
             protocol,
             databases,
-            limits: Limits { memory: self.bytes_max, disk },
+            limits: Limits { memory: self.bytes_max, disk, replies: usize::MAX },
             boot: self.nodes[at].boot.to_string(),
             ..settings()
         };

@@ -31,6 +31,32 @@ fn available_below(root: &Path) -> usize {
     least
 }
 
+/// The values of the options `<field>_bytes_max`.
+#[derive(Clone, Copy)]
+pub struct ByteLimits {
+    pub request: usize,
+    pub reply: usize,
+    pub client_output: usize,
+    pub datastore_queue: usize,
+    pub peer_queue: usize,
+    pub log: usize,
+}
+
+impl ByteLimits {
+    /// Returns the defaults.
+    pub fn of_budget(budget: usize) -> ByteLimits {
+        let share = |divisor: usize| (budget / divisor).min(GIGABYTE);
+        ByteLimits {
+            request: share(8),
+            reply: share(8),
+            client_output: share(2),
+            datastore_queue: share(4),
+            peer_queue: share(4),
+            log: share(4).min(256 << 20),
+        }
+    }
+}
+
 impl Config {
     pub fn memory_budget(&self) -> usize {
         self.memory_bytes_max.unwrap_or_else(|| *OF_MACHINE)
@@ -38,20 +64,30 @@ impl Config {
 
     /// Returns the value of an option that is not set, if that follows from the budget.
     pub fn derived_default(&self, option: &str) -> Option<usize> {
-        let (divisor, most) = match option {
-            "memory_bytes_max" => return Some(*OF_MACHINE),
-            "log_bytes_max" => (4, 256 << 20),
-            "client_output_bytes_max" => (2, GIGABYTE),
-            "datastore_queue_bytes_max" | "peer_queue_bytes_max" => (4, GIGABYTE),
-            "request_bytes_max" | "reply_bytes_max" => (8, GIGABYTE),
+        let defaults = ByteLimits::of_budget(self.memory_budget());
+        Some(match option {
+            "memory_bytes_max" => *OF_MACHINE,
+            "request_bytes_max" => defaults.request,
+            "reply_bytes_max" => defaults.reply,
+            "client_output_bytes_max" => defaults.client_output,
+            "datastore_queue_bytes_max" => defaults.datastore_queue,
+            "peer_queue_bytes_max" => defaults.peer_queue,
+            "log_bytes_max" => defaults.log,
             _ => return None,
-        };
-        Some((self.memory_budget() / divisor).min(most))
+        })
     }
 
-    /// Returns the value in use of such an option, whose field is `set`.
-    pub fn limit(&self, option: &str, set: Option<usize>) -> usize {
-        set.or_else(|| self.derived_default(option)).expect("the option has a share of the budget")
+    /// Returns the limits in use.
+    pub fn byte_limits(&self) -> ByteLimits {
+        let defaults = ByteLimits::of_budget(self.memory_budget());
+        ByteLimits {
+            request: self.request_bytes_max.unwrap_or(defaults.request),
+            reply: self.reply_bytes_max.unwrap_or(defaults.reply),
+            client_output: self.client_output_bytes_max.unwrap_or(defaults.client_output),
+            datastore_queue: self.datastore_queue_bytes_max.unwrap_or(defaults.datastore_queue),
+            peer_queue: self.peer_queue_bytes_max.unwrap_or(defaults.peer_queue),
+            log: self.log_bytes_max.unwrap_or(defaults.log),
+        }
     }
 }
 

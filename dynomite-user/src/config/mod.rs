@@ -34,6 +34,7 @@ use dynomite_protocol::{Database, Databases};
 use dynomite_ring::{ConsistencyLevel, Partitioner, Token};
 use dynomite_tls::{Files, Migration};
 
+pub use budget::ByteLimits;
 pub use check::check;
 pub use lookup::Lookup;
 pub use passwords::{PasswordFile, Passwords};

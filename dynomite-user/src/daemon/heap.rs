@@ -2,6 +2,7 @@
 //! faults in the pages of large buffers again and again under load, and keeps those within its heaps forever.
 
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use std::{env, fs};
 
@@ -15,6 +16,9 @@ const RETURNING_SECONDS: RangeInclusive<u64> = 2..=7;
 const TRIM_SECONDS: u64 = 60;
 /// An idle node uses less in a second.
 const IDLE: Usage = Usage { page_faults: 256, cpu_centiseconds: 5 };
+
+/// The allocator belongs to the whole process, and so does its limit.
+static KEPT_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 #[derive(Clone, Copy, Default)]
 struct Usage {
@@ -35,13 +39,23 @@ pub fn manage(budget: usize) {
     if has_variable || env::var("GLIBC_TUNABLES").is_ok_and(|tunables| tunables.contains("_threshold")) {
         return;
     }
-    let kept_bytes = (budget / 16).min(KEPT_BYTES_MAX);
-    allocator::set_mmap_threshold(kept_bytes / 4);
-    allocator::set_trim_threshold(kept_bytes);
-    tokio::spawn(return_unused(kept_bytes));
+    set_budget(budget);
+    set_thresholds(false);
+    tokio::spawn(return_unused());
 }
 
-async fn return_unused(kept_bytes: usize) {
+/// The task applies the new budget within a second.
+pub fn set_budget(budget: usize) {
+    KEPT_BYTES.store((budget / 16).min(KEPT_BYTES_MAX), Ordering::Relaxed);
+}
+
+fn set_thresholds(is_returning: bool) {
+    let kept_bytes = KEPT_BYTES.load(Ordering::Relaxed);
+    allocator::set_mmap_threshold(kept_bytes / 4);
+    allocator::set_trim_threshold(if is_returning { KEPT_BYTES_WHEN_IDLE } else { kept_bytes });
+}
+
+async fn return_unused() {
     let mut before = Usage::default();
     let mut idle_seconds = 0;
     for second in 1..u64::MAX {
@@ -52,7 +66,7 @@ async fn return_unused(kept_bytes: usize) {
         before = now;
         idle_seconds = if is_idle { idle_seconds + 1 } else { 0 };
         let is_returning = RETURNING_SECONDS.contains(&idle_seconds);
-        allocator::set_trim_threshold(if is_returning { KEPT_BYTES_WHEN_IDLE } else { kept_bytes });
+        set_thresholds(is_returning);
         if is_returning || second.is_multiple_of(TRIM_SECONDS) {
             allocator::trim();
         }

@@ -26,7 +26,7 @@ use dynomite_state::{Phase, WriteTracker};
 
 use super::cluster::Cluster;
 use super::{conversation, state_file};
-use crate::config::{Config, Replication};
+use crate::config::{ByteLimits, Config, Replication};
 use crate::log_writer::{Command, Options, Prepared};
 use node::{ConnectedNode, answer};
 use saved_scripts::SavedScripts;
@@ -69,12 +69,14 @@ pub fn has_note(config: &Config, note: Note) -> bool {
 
 fn limits(config: &Config) -> Limits {
     const DISK_BYTES_MAX: u64 = 8 << 30;
-    let memory = config.limit("log_bytes_max", config.log_bytes_max);
+    let memory = config.byte_limits().log;
     let disk = config.log_disk_bytes_max.or(config.log_bytes_max.map(|bytes| bytes as u64)).unwrap_or(DISK_BYTES_MAX);
+    // A batch has the replies of many clients, so a low limit for one reply does not apply to it.
+    let replies = config.byte_limits().reply.max(ByteLimits::of_budget(config.memory_budget()).reply);
     match state_file::path(config, "log") {
         // The files have all that the memory has.
-        Some(_) => Limits { memory: memory.min(disk.try_into().unwrap_or(usize::MAX)), disk },
-        None => Limits { memory, disk: 0 },
+        Some(_) => Limits { memory: memory.min(disk.try_into().unwrap_or(usize::MAX)), disk, replies },
+        None => Limits { memory, disk: 0, replies },
     }
 }
 
@@ -99,11 +101,6 @@ impl ModeEnvironment for Cluster {
             partitioner: config.partitioner.clone(),
             refuses_foreign_keys: config.strict_script_keys,
             limits: self.log_limits(),
-            // A batch has the replies of many clients, so a low limit for one reply does not apply to it.
-            reply_bytes_max: config
-                .reply_bytes_max
-                .max(config.derived_default("reply_bytes_max"))
-                .unwrap_or(usize::MAX),
             keys_per_second: config.heal_keys_per_second.unwrap_or(Settings::default().keys_per_second),
             adopts_keys: config.replication == Replication::Log,
             ..Settings::default()

@@ -339,7 +339,7 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
         Protocol::Resp if config.read_repairs_enabled => Script::ALL.map(Script::load).to_vec(),
         _ => Vec::new(),
     };
-    let request_bytes_max = config.limit("request_bytes_max", config.request_bytes_max);
+    let request_bytes_max = config.byte_limits().request;
     event_loop::WorkerSettings {
         protocol: config.protocol,
         io: perform::IoSettings {
@@ -358,9 +358,9 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
             greeting: greeting(config),
             offers,
             private_max: PRIVATE_MAX,
-            client_output_max: config.limit("client_output_bytes_max", config.client_output_bytes_max),
+            client_output_max: config.byte_limits().client_output,
             subscriber_output_max: config.subscriber_output_bytes_max,
-            datastore_queue_max: config.limit("datastore_queue_bytes_max", config.datastore_queue_bytes_max),
+            datastore_queue_max: config.byte_limits().datastore_queue,
             shares: Shares::of(config.memory_budget(), request_bytes_max),
             peers: peer::PeerSettings {
                 dials: admin_operation == 0,
@@ -373,7 +373,7 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
                     retry_ejected: PEER_RETRY_MAX,
                     connect_timeout: config.timeout.max(PEER_CONNECT_TIMEOUT),
                 },
-                queue_max: config.limit("peer_queue_bytes_max", config.peer_queue_bytes_max),
+                queue_max: config.byte_limits().peer_queue,
                 far_messages_per_second: config.conn_msg_rate,
                 timeout: config.timeout,
                 tls: certificates.peers.clone(),
@@ -401,7 +401,7 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
             },
         },
         limits: Limits { request_bytes_max, arguments_max: config.request_arguments_max, ..Limits::default() },
-        reply_bytes_max: config.limit("reply_bytes_max", config.reply_bytes_max),
+        reply_bytes_max: config.byte_limits().reply,
         clients_max: config.client_connections,
         first_request_timeout: config.first_request_timeout,
         client_outstanding_max: config.client_outstanding_max,

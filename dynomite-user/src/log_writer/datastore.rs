@@ -13,7 +13,9 @@ const DATASTORE_REDIAL: Duration = Duration::from_millis(50);
 impl Thread {
     pub(super) fn maintain_datastore(&mut self) {
         let is_stuck = |pipe: &Pipe| !pipe.is_established && self.now.since(pipe.heard_at) > REOPEN;
-        self.datastore.take_if(|pipe| is_stuck(pipe));
+        if self.datastore.as_ref().is_some_and(is_stuck) {
+            self.lose_datastore();
+        }
         if self.datastore.is_none() && self.writer.is_open() && self.dials_datastore_at <= self.now {
             self.dials_datastore_at = self.now + DATASTORE_REDIAL;
             self.writer.set_greeting(self.surroundings.greeting());

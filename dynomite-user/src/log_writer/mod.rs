@@ -290,7 +290,7 @@ impl Thread {
         let (limits, room) = (self.surroundings.limits(), self.files.as_ref().map_or(u64::MAX, Files::room));
         // The files have all entries of the memory, so a small disk limits both.
         let memory = limits.memory.min(room.max(ROOM_BYTES_MIN) as usize);
-        self.writer.set_limits(Limits { disk: limits.disk.min(room), memory });
+        self.writer.set_limits(Limits { disk: limits.disk.min(room), memory, ..limits });
         self.writer.set_willing(self.surroundings.is_willing());
         self.writer.set_facts(self.surroundings.facts());
         self.writer.set_predecessor(self.surroundings.has_predecessor());

@@ -167,7 +167,7 @@ impl Batch {
     /// Returns an empty batch with the buffers of this one.
     #[inline]
     pub fn reuse(&mut self, databases: Databases) -> Batch {
-        self.commands.clear();
+        self.forget_commands();
         Batch {
             commands: std::mem::take(&mut self.commands),
             requests: reuse(&mut self.requests),

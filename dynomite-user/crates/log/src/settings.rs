@@ -17,6 +17,8 @@ pub struct Limits {
     pub memory: usize,
     /// The limit of the files while they keep further entries for another replica.
     pub disk: u64,
+    /// Beyond this size of a batch's replies, errors replace the long replies to reads and scripts.
+    pub replies: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -34,8 +36,6 @@ pub struct Settings {
     pub greeting: Vec<Vec<u8>>,
     /// `Writer::set_limits` changes them.
     pub limits: Limits,
-    /// Beyond this size of a batch's replies, errors replace the long replies to reads and scripts.
-    pub reply_bytes_max: usize,
     /// How many keys a second a replica may copy from others.
     pub keys_per_second: u32,
     /// How long a stable entry is kept, for a datastore that restarts without its last writes.
@@ -66,8 +66,7 @@ impl Default for Settings {
             partitioner: Partitioner::default(),
             refuses_foreign_keys: false,
             greeting: Vec::new(),
-            limits: Limits { memory: 256 << 20, disk: 0 },
-            reply_bytes_max: usize::MAX,
+            limits: Limits { memory: 256 << 20, disk: 0, replies: usize::MAX },
             keys_per_second: 100_000,
             retention: Duration::from_secs(3),
             alone_time: Duration::from_secs(2),

@@ -91,9 +91,9 @@ impl Negotiation {
         self.uses
     }
 
-    /// Returns true until the cluster uses the newest version that this node reads.
+    /// Returns true until the cluster uses the newest version that this node reads. A lone node changes nothing.
     pub fn is_changing(&self) -> bool {
-        self.uses < self.reads
+        self.uses < self.reads && !self.links.is_empty()
     }
 
     pub fn set_predecessor(&mut self, has_predecessor: bool) {

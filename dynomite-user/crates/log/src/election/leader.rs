@@ -39,13 +39,20 @@ pub(super) struct Leadership {
     pub(super) vacancies: usize,
     /// The voters are exactly the owners, as far as this leader knows their incarnations.
     pub(super) has_final_voters: bool,
-    /// A follower has answered or lacks a message, or a decision was proposed, since the last `advance`.
-    has_news: bool,
-    has_proposed: bool,
-    /// The demand of that `advance`.
+    pending: Pending,
+    /// The demand of the last `advance`.
     demand: Demand,
     /// The quotes for the last proposed decision, each with its receiver.
     quotes: Vec<(NodeId, Quote)>,
+}
+
+/// The most urgent reason for the next `advance`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Pending {
+    Nothing,
+    /// A follower has answered, or lacks a message.
+    Follower,
+    Proposal,
 }
 
 #[derive(Clone, Default)]
@@ -90,7 +97,7 @@ impl Leadership {
     /// A follower has answered as this incarnation.
     fn follower_as(&mut self, id: NodeId, origin: Origin) -> &mut Follower {
         let follower = self.followers.entry(id).or_default();
-        self.has_news = true;
+        self.pending = self.pending.max(Pending::Follower);
         if follower.origin != origin {
             self.has_final_voters = false;
             *follower = Follower { origin, round: 0, heartbeat: 0, number: 0, clean: 0, ..*follower };
@@ -131,8 +138,7 @@ impl Election {
             thrift: Thrift::default(),
             vacancies: 0,
             has_final_voters: false,
-            has_news: true,
-            has_proposed: false,
+            pending: Pending::Follower,
             demand: Demand::Light,
             quotes: Vec::new(),
         }));
@@ -163,8 +169,7 @@ impl Election {
         );
         self.push(entry.into(), store, cx);
         if let Role::Leader(own) = &mut self.role {
-            own.has_news = true;
-            own.has_proposed = true;
+            own.pending = Pending::Proposal;
             own.quotes.clear();
         }
     }
@@ -180,7 +185,7 @@ impl Election {
     #[inline]
     pub fn has_work(&self, demand: Demand, now: Moment) -> bool {
         let Role::Leader(own) = &self.role else { return false };
-        own.has_news
+        own.pending != Pending::Nothing
             || own.needs_round
             || own.thrift.sends_at().is_some()
             || own.demand != demand
@@ -287,11 +292,10 @@ impl Election {
         let Role::Leader(own) = &mut self.role else { return };
         // No reply waits for this commit, so its record can share a write with the next proposal. The timer bounds the wait.
         let has_timer = own.thrift.sends_at().is_some_and(|at| cx.now < at);
-        if demand == Demand::Delivered && has_timer && !own.has_proposed && !own.needs_round {
+        if demand == Demand::Delivered && has_timer && own.pending != Pending::Proposal && !own.needs_round {
             return;
         }
-        own.has_news = false;
-        own.has_proposed = false;
+        own.pending = Pending::Nothing;
         own.demand = demand;
         let is_heartbeat = cx.now.since(own.round_at) >= REPORT_PERIOD;
         if std::mem::take(&mut own.needs_round) || is_heartbeat {
@@ -388,7 +392,7 @@ impl Election {
             if cx.send_if_heard(id, append.into_message(is_quiet, quotes)) {
                 follower.sent = (last, committed, own.round);
             } else {
-                own.has_news = true;
+                own.pending = Pending::Follower;
             }
         }
         group.iter().any(|(_, commits_itself)| !commits_itself)

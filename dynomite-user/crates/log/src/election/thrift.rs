@@ -30,9 +30,11 @@ struct Postponed {
     id: NodeId,
     since: Moment,
     until: Moment,
-    /// The leader's progress when that began, and the newest one with its time.
+    /// The leader's progress when that began.
     first: Progress,
-    last: (Progress, Moment),
+    /// The newest `Progress::confirmed`, and its time.
+    confirmed: (u64, u64),
+    confirmed_at: Moment,
 }
 
 /// How far a majority has followed the leader.
@@ -71,15 +73,23 @@ impl Thrift {
     pub fn postpones(&mut self, has_news: bool, progress: Progress, view: &View) -> bool {
         let now = view.now;
         if has_news && let (None, Some(id)) = (self.postponed, self.spare) {
-            self.postponed = Some(Postponed { id, since: now, until: now, first: progress, last: (progress, now) });
+            self.postponed = Some(Postponed {
+                id,
+                since: now,
+                until: now,
+                first: progress,
+                confirmed: progress.confirmed,
+                confirmed_at: now,
+            });
         }
         let Some(waiting) = &mut self.postponed else { return false };
-        if progress.confirmed != waiting.last.0.confirmed {
-            waiting.last = (progress, now);
+        if progress.confirmed != waiting.confirmed {
+            waiting.confirmed = progress.confirmed;
+            waiting.confirmed_at = now;
         }
         let limit = delay::limit(view.peers.is_unwatched(waiting.id), progress.bytes.wrapping_sub(waiting.first.bytes));
         // Without progress the first follower is late, the load has ended, or the leader waits for its successor.
-        waiting.until = (waiting.since + limit).min(waiting.last.1 + delay::SHORT);
+        waiting.until = (waiting.since + limit).min(waiting.confirmed_at + delay::SHORT);
         now < waiting.until
     }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{Append, Message};
+use crate::entry::Term;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Quote {
@@ -48,6 +49,10 @@ impl Append {
 }
 
 impl QuotingAppend {
+    pub fn term(&self) -> Term {
+        self.append.term
+    }
+
     /// Returns the whole append. `None`: a call has ended or differs. The follower then gets the entry as after a lost message.
     pub fn complete<'a>(mut self, frames_of: impl Fn(u64) -> Option<&'a [u8]>) -> Option<Message> {
         let entry = self.append.entries.last_mut()?;

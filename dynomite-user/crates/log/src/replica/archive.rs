@@ -146,7 +146,7 @@ impl Archive {
             Some(false) => self.recent_floors.front().map_or(floor, |(_, floor)| floor),
         };
         // The new file needs room, too.
-        let (Limits { memory, disk }, mut sizes) = (view.settings.limits, [0_u64; 2]);
+        let (Limits { memory, disk, .. }, mut sizes) = (view.settings.limits, [0_u64; 2]);
         let limits = [view.share_of(memory as u64) / 8 * 7, view.share_of(disk.saturating_sub(memory as u64 / 8))];
         let mut first = self.files.len() - 1;
         while let Some((file, end)) = first.checked_sub(1).map(|at| (&self.files[at], &self.files[first].logged)) {

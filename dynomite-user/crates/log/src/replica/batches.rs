@@ -200,11 +200,13 @@ impl Replica {
             false => flight
                 .flush_check
                 .receive(inbox)
-                .unwrap_or_else(|| flight.batch.receive_within(cx.settings.reply_bytes_max, inbox)),
+                .unwrap_or_else(|| flight.batch.receive_within(cx.settings.limits.replies, inbox)),
         };
+        let has_new_bytes = inbox.len() > flight.unused_bytes;
+        flight.unused_bytes = inbox.len() - used;
         match progress {
             // A datastore that sends a long reply is not silent.
-            Progress::Incomplete if !flight.is_overdue(cx.now) => {
+            Progress::Incomplete if has_new_bytes && !flight.is_overdue(cx.now) => {
                 flight.overdue_at = flight.overdue_at.max(cx.now + SILENCE);
             }
             Progress::Incomplete => {}

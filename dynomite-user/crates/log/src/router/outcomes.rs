@@ -115,7 +115,12 @@ impl Router {
     ) {
         self.activate(number);
         let Some(task) = self.tasks.get_mut(&number) else { return };
-        observe(task, if has_failed(&outcome) { CallEnd::Error } else { CallEnd::Reply }, cx);
+        match outcome {
+            Ok(_) => observe(task, CallEnd::Reply, cx),
+            // Each part of the call is counted by itself.
+            Err(Failure::Unshared) => {}
+            Err(_) => observe(task, CallEnd::Error, cx),
+        }
         let before = std::mem::replace(&mut task.state, State::Parked);
         if let State::Sent { id, .. } = before {
             self.sent.remove(&id);

@@ -26,6 +26,7 @@ impl Shard {
             Message::Call { .. } | Message::Answer { .. } | Message::Appended(_) => return true,
             Message::Entries { more, .. } => return more.is_none(),
             Message::Append(append) | Message::QuietAppend(append) => append.term,
+            Message::QuotingAppend(short) => short.term(),
             _ => return false,
         };
         self.replica.as_ref().is_some_and(|replica| replica.election().voted() == term)
