@@ -11,7 +11,7 @@ use crate::{allocated, start};
 
 /// The command, its clients, and its budgets of allocations and of datastore commands.
 const BUDGETS: [(&str, usize, f64, f64); 4] =
-    [("GET", 1, 13.0, 2.0), ("SET", 1, 32.0, 8.0), ("GET", 50, 2.0, 1.1), ("SET", 50, 4.0, 0.5)];
+    [("GET", 1, 12.0, 2.0), ("SET", 1, 25.0, 8.0), ("GET", 50, 2.0, 1.1), ("SET", 50, 4.0, 0.5)];
 /// The marker's checks, the followers' batches and the reports cost so many allocations and commands a second.
 const PERIODIC: f64 = 2000.0;
 /// Other tasks and a busy machine only add to the counts, so the cheapest of so many parts counts.

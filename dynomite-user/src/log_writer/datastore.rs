@@ -53,6 +53,7 @@ impl Thread {
         }
     }
 
+    #[cold]
     pub(super) fn lose_datastore(&mut self) {
         self.datastore.take().into_iter().for_each(Pipe::abort);
         self.options.writes.lose();

@@ -18,6 +18,7 @@ impl Thread {
         self.end()
     }
 
+    #[cold]
     pub(super) fn end(mut self) -> Option<Prepared> {
         self.end_log();
         (!self.is_stopping).then_some(Prepared {
@@ -41,7 +42,7 @@ impl Thread {
     /// Ends the replica when the node stops, or another process takes over. Returns true if the stage has changed.
     pub(super) fn close_if_due(&mut self) -> bool {
         match self.stage {
-            Stage::Serving if self.is_stopping || self.surroundings.is_replaced() => {
+            Stage::Serving if self.is_stopping || self.is_replaced => {
                 self.stage = Stage::Closing(self.now + CLOSE_TIMEOUT);
                 self.writer.begin_to_close(true);
             }

@@ -257,6 +257,7 @@ impl Files {
     }
 
     /// A file gets its name when its start is complete, because the start replaces the state of earlier files.
+    #[cold]
     fn begin(&mut self, shard: u64, segment: Segment) -> io::Result<()> {
         let (new, files) = (self.directory.join("new"), self.shards.entry(shard).or_default());
         let mut file = private_files::create(&new)?;
@@ -280,6 +281,7 @@ impl Files {
     }
 
     /// The directory is renamed first, so that a process that dies leaves all its files or none.
+    #[cold]
     fn delete(&mut self, shard: u64) -> io::Result<()> {
         if self.shards.remove(&shard).is_some() {
             let directory = directory_of(&self.directory, shard);

@@ -153,6 +153,7 @@ impl Links {
         Ok(())
     }
 
+    #[cold]
     fn receive_preamble(&mut self, index: usize, writer: &mut Writer, now: Moment) -> io::Result<()> {
         let link = &mut self.links[index];
         let Some((start, rest)) = link.pipe.inbox().split_at_checked(PREAMBLE.len() + 1) else { return Ok(()) };
@@ -184,6 +185,7 @@ impl Links {
         Ok(())
     }
 
+    #[cold]
     fn close(&mut self, index: usize, writer: &mut Writer) {
         let Some(link) = self.links.try_remove(index) else { return };
         link.pipe.abort();

@@ -108,6 +108,8 @@ struct Thread {
     end_timer: EndTimer,
     alarms: AlarmTimers,
     is_stopping: bool,
+    /// Another process has served for this node at the last maintenance.
+    is_replaced: bool,
     now: Moment,
 }
 
@@ -143,6 +145,7 @@ impl Thread {
             end_timer: EndTimer::default(),
             alarms: alarms.unwrap_or_default(),
             is_stopping: false,
+            is_replaced: false,
             now: Moment(0),
         }
     }
@@ -193,14 +196,19 @@ impl Thread {
                 self.links.on_event(index, true, &mut self.writer, self.now);
             }
         }
-        self.take_commands();
-        if self.maintains_at <= self.now {
+        if self.station.has_queued() {
+            self.take_commands();
+        }
+        let is_due = self.maintains_at <= self.now;
+        if is_due {
             self.maintains_at = self.now + MAINTENANCE;
             self.maintain();
             // The node's own state counts, too, and may have changed.
             self.surroundings.set_readable(self.is_readable);
         }
-        self.end_timer.follow(&mut self.writer, |peer| self.surroundings.is_ending(peer));
+        if is_due || self.end_timer.has_begun() {
+            self.end_timer.follow(&mut self.writer, |peer| self.surroundings.is_ending(peer));
+        }
         self.writer.advance()
     }
 
@@ -282,6 +290,7 @@ impl Thread {
         true
     }
 
+    #[cold]
     fn maintain(&mut self) {
         self.follow_ring(None);
         if self.stage == Stage::Serving && !self.writer.is_open() && self.opens_at <= self.now {
@@ -298,6 +307,7 @@ impl Thread {
         if self.claim.is_some() || self.stage == Stage::Closed {
             self.links.maintain(&mut self.writer, &*self.surroundings, &self.registry, self.now);
         }
+        self.is_replaced = self.surroundings.is_replaced();
         self.maintain_datastore();
         dynomite_base::heap::let_shrink();
         self.links.count(&self.options.stats);
@@ -335,6 +345,7 @@ impl Thread {
         }
     }
 
+    #[cold]
     fn fail(&mut self, error: &io::Error, discarded: Output) {
         let text = error.to_string();
         if text != self.last_error {
@@ -378,6 +389,7 @@ impl Thread {
     }
 
     /// Takes the rest of an output's work with the files. A node without files drops it.
+    #[cold]
     fn read_files(&mut self, output: &mut Output) {
         output.files.clear();
         let (older_files, pieces) = (output.older_files.drain(..), output.pieces.drain(..));

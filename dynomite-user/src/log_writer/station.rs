@@ -30,11 +30,15 @@ impl Station {
         self.queued.fetch_sub(1, Ordering::Relaxed);
     }
 
+    pub fn has_queued(&self) -> bool {
+        self.queued.load(Ordering::Relaxed) > 0
+    }
+
     /// Takes the first step of a single call if the writer is idle. Returns true if the thread must then be woken all the same.
     pub fn submit_now(&self, submissions: &mut Vec<Submission>) -> bool {
         let is_small =
             matches!(&submissions[..], [Submission::Call(_, call, _)] if call.frames.len() <= CALL_BYTES_MAX);
-        if !is_small || self.queued.load(Ordering::Relaxed) > 0 {
+        if !is_small || self.has_queued() {
             return false;
         }
         let Ok(mut guard) = self.thread.try_lock() else { return false };

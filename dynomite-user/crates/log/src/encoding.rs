@@ -62,6 +62,13 @@ impl postcard::ser_flavors::Flavor for Sink<'_> {
     }
 }
 
+/// Copies short replies. The most common one needs no allocation.
+#[inline]
+pub fn copy_replies(frames: &[u8]) -> Bytes {
+    const OK: &[u8] = b"+OK\r\n";
+    if frames == OK { Bytes::from_static(OK) } else { Bytes::copy_from_slice(frames) }
+}
+
 /// Reads a value into an `Arc`. serde's own way allocates a `Box` first.
 pub fn read_arc<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<Arc<T>, D::Error> {
     T::deserialize(from).map(Arc::new)

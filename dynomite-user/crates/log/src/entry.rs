@@ -1,10 +1,11 @@
 //! An entry of the log: the effects of one batch at its origin.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use smallvec::SmallVec;
 
 use crate::effect::Effects;
+use crate::encoding::copy_replies;
 use crate::position::{NodeId, Origin, Stamp, Vector};
 use crate::rules::Rule;
 
@@ -31,9 +32,17 @@ pub struct Decision {
     pub voters: Option<Vec<Voter>>,
     /// The calls of other nodes that it contains, with their replies if these are short. So those nodes know the outcome
     /// even if the leader dies.
-    pub calls: SmallVec<[(u64, Option<Bytes>); 1]>,
+    #[serde(deserialize_with = "read_calls")]
+    pub calls: DecidedCalls,
     /// A client waits until other datacenters have it.
     pub is_awaited_everywhere: bool,
+}
+
+type DecidedCalls = SmallVec<[(u64, Option<Bytes>); 1]>;
+
+fn read_calls<'de, D: Deserializer<'de>>(from: D) -> Result<DecidedCalls, D::Error> {
+    let calls = SmallVec::<[(u64, Option<&[u8]>); 4]>::deserialize(from)?;
+    Ok(calls.iter().map(|(id, replies)| (*id, replies.map(copy_replies))).collect())
 }
 
 /// The period of one leader. The candidate's incarnation makes it unique.

@@ -13,6 +13,7 @@ use dynomite_base::Moment;
 use crate::call::{CALL_LIFETIME, Call, Failure};
 use crate::message::{Message, Receipt};
 use crate::position::NodeId;
+use crate::sorted_map::SortedMap;
 
 #[derive(Clone, Default)]
 struct Sender {
@@ -26,7 +27,7 @@ struct Sender {
 #[derive(Clone, Default)]
 pub struct ExecutedCalls {
     /// By node and process.
-    senders: BTreeMap<(NodeId, u64), Sender>,
+    senders: SortedMap<(NodeId, u64), Sender>,
     /// When a value that may contain a void write has last stayed, because no replica had a clean one.
     kept_void_at: Option<Moment>,
 }
@@ -42,7 +43,7 @@ impl ExecutedCalls {
         if !self.senders.contains_key(&(from, receipt.sender)) {
             self.senders.retain(|_, sender| now.since(sender.heard_at) < CALL_LIFETIME);
         }
-        let sender = self.senders.entry((from, receipt.sender)).or_default();
+        let sender = self.senders.get_or_default((from, receipt.sender));
         (sender.oldest, sender.heard_at) = (sender.oldest.max(receipt.oldest), now);
         while sender.answers.first_key_value().is_some_and(|(id, _)| *id < sender.oldest) {
             sender.answers.pop_first();
@@ -68,12 +69,17 @@ impl ExecutedCalls {
 
     /// Returns the answers that a node may not have got.
     pub fn answers(&self, to: NodeId) -> impl Iterator<Item = &Message> {
-        self.senders.range((to, 0)..=(to, u64::MAX)).flat_map(|(_, sender)| sender.answers.values().flatten())
+        self.senders
+            .iter()
+            .filter(move |((node, _), _)| *node == to)
+            .flat_map(|(_, sender)| sender.answers.values().flatten())
     }
 
-    pub fn on_answer(&mut self, to: NodeId, id: u64, answer: &Message) {
-        let senders = self.senders.range_mut((to, 0)..=(to, u64::MAX));
-        senders.filter_map(|(_, sender)| sender.answers.get_mut(&id)).for_each(|kept| *kept = Some(answer.clone()));
+    pub fn on_answer(&mut self, to: NodeId, id: u64, answer: Message) {
+        let mut senders = self.senders.iter_mut().filter(|((node, _), _)| *node == to);
+        if let Some(kept) = senders.find_map(|(_, sender)| sender.answers.get_mut(&id)) {
+            *kept = Some(answer);
+        }
     }
 
     /// The datastore keeps a value that may contain the write of a void attempt.

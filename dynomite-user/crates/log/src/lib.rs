@@ -8,7 +8,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `position`, `entry`, `store` | the log in memory |
+//! | `position`, `entry`, `store`, `sorted_map` | the log in memory |
 //! | `clocks`, `stamps` | the time that orders concurrent writes |
 //! | `election`, `delay` | the leader of a datacenter, its decisions, and how long a follower waits for them |
 //! | `history`, `identity`, `marker`, `phase`, `loss` | whose data count, and what a datastore is good for |
@@ -78,6 +78,7 @@ pub mod rules;
 mod scan;
 mod settings;
 mod shard;
+mod sorted_map;
 mod stale;
 mod stamps;
 mod status;

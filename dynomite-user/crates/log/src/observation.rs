@@ -1,6 +1,6 @@
 //! The events that a writer reports for the node's metrics. They have the same meaning as without the log.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use dynomite_base::{MissedWrite, Moment, StageTimes};
@@ -8,6 +8,7 @@ use dynomite_base::{MissedWrite, Moment, StageTimes};
 use crate::fault::Fault;
 use crate::message::Fitness;
 use crate::position::{NodeId, Origin, Vector};
+use crate::sorted_map::SortedMap;
 use crate::view::View;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +56,7 @@ const GROUPS_MAX: usize = 1024;
 
 /// The writes that this replica has executed, and that each other one has not reported as applied yet.
 #[derive(Clone, Default)]
-pub struct UnconfirmedWrites(BTreeMap<NodeId, VecDeque<WriteGroup>>);
+pub struct UnconfirmedWrites(SortedMap<NodeId, VecDeque<WriteGroup>>);
 
 #[derive(Clone)]
 struct WriteGroup {
@@ -71,7 +72,7 @@ impl UnconfirmedWrites {
             return;
         }
         for member in view.others() {
-            let groups = self.0.entry(member.id).or_default();
+            let groups = self.0.get_or_default(member.id);
             let is_full = groups.len() >= GROUPS_MAX;
             match groups.back_mut() {
                 // These writes count as missed.

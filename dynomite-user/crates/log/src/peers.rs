@@ -3,7 +3,6 @@
 //! A message for a replica that is not heard, or that does not hear this node, goes through a third replica that hears it, or else
 //! through a node whose clients use the shard. So one dead link stops neither the entries, nor the leader, nor the calls.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dynomite_base::Moment;
@@ -12,6 +11,7 @@ use crate::fault::{Fault, LASTING};
 use crate::message::{Fitness, ReplicaReport, Report};
 use crate::outbox::Load;
 use crate::position::NodeId;
+use crate::sorted_map::SortedMap;
 
 pub const REPORT_PERIOD: Duration = Duration::from_millis(100);
 /// A node counts as reachable for this long after its last message.
@@ -36,7 +36,7 @@ struct Peer {
 
 #[derive(Clone, Default)]
 pub struct Peers {
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SortedMap<NodeId, Peer>,
 }
 
 fn is_recent(at: Option<Moment>, now: Moment) -> bool {
@@ -49,13 +49,15 @@ fn is_lasting(at: Option<Moment>, now: Moment) -> bool {
 
 impl Peers {
     pub fn link(&mut self, id: NodeId, now: Moment) {
-        let peer = self.peers.entry(id).or_default();
+        let peer = self.peers.get_or_default(id);
         (peer.linked_at, peer.is_deaf, peer.load, peer.piece_at) = (Some(now), false, Load::Free, None);
         peer.refused_at = None;
     }
 
     pub fn on_refused(&mut self, id: NodeId, now: Moment) {
-        self.peers.entry(id).and_modify(|peer| peer.refused_at = Some(now));
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.refused_at = Some(now);
+        }
     }
 
     /// The last link to the node is lost. Its last report stays, because the log is kept for it.
@@ -68,11 +70,11 @@ impl Peers {
 
     /// The link is lost, and the node is still heard through a relay.
     pub fn unlink_only(&mut self, id: NodeId) {
-        self.peers.entry(id).or_default().linked_at = None;
+        self.peers.get_or_default(id).linked_at = None;
     }
 
     pub fn hear(&mut self, id: NodeId, is_direct: bool, now: Moment) {
-        let peer = self.peers.entry(id).or_default();
+        let peer = self.peers.get_or_default(id);
         peer.heard = Some(now);
         if is_direct {
             peer.heard_directly = Some(now);
@@ -87,11 +89,11 @@ impl Peers {
     }
 
     pub fn hear_piece(&mut self, id: NodeId, now: Moment) {
-        self.peers.entry(id).or_default().piece_at = Some(now);
+        self.peers.get_or_default(id).piece_at = Some(now);
     }
 
     pub fn on_call(&mut self, id: NodeId, now: Moment) {
-        self.peers.entry(id).or_default().called_at = Some(now);
+        self.peers.get_or_default(id).called_at = Some(now);
     }
 
     /// Returns true if the clients of a node use this replica.
@@ -100,7 +102,7 @@ impl Peers {
     }
 
     pub fn set_load(&mut self, id: NodeId, load: Load) {
-        self.peers.entry(id).or_default().load = load;
+        self.peers.get_or_default(id).load = load;
     }
 
     /// Returns the load of the link on which a message for this node leaves. A link that is dead holds up nothing.
@@ -130,7 +132,7 @@ impl Peers {
 
     /// Returns the previous report, and whether both say the same about the replicas. `own` is this node.
     pub fn set_report(&mut self, id: NodeId, report: Report, own: NodeId, now: Moment) -> (Report, bool) {
-        let peer = self.peers.entry(id).or_default();
+        let peer = self.peers.get_or_default(id);
         // The first reports on a link cross each other.
         peer.is_deaf = report.members.contains(&own) && !report.hears.contains(&own) && !is_recent(peer.linked_at, now);
         let is_same = (peer.report.is_gone, &peer.report.members) == (report.is_gone, &report.members);
@@ -243,7 +245,7 @@ impl Peers {
     }
 
     pub fn set_unable(&mut self, id: NodeId) {
-        self.peers.entry(id).or_default().report.fitness = Fitness::Unable;
+        self.peers.get_or_default(id).report.fitness = Fitness::Unable;
     }
 
     /// Returns the last report of a node that probably runs. It outlasts a break of the link.

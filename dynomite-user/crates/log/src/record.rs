@@ -13,7 +13,7 @@ use bytes::Bytes;
 use dynomite_ring::TokenSet;
 use serde::{Deserialize, Serialize};
 
-use crate::chain::{Chain, SHARED_BYTES_MIN};
+use crate::chain::Chain;
 use crate::encoding::{LENGTH_BYTES, if_same, set_length, split_framed, write_sharing};
 use crate::entry::{Base, Entry, Term};
 use crate::loss::Loss;
@@ -145,6 +145,9 @@ impl Record {
     }
 }
 
+/// The frame of a small write fits this size.
+const FIRST_BYTES: usize = 1 << 10;
+
 /// Records that a file gets together or not at all.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Frame(Chain);
@@ -156,8 +159,8 @@ impl Frame {
 
     pub fn push(&mut self, record: &Record) {
         let entry = if let Record::Entry(entry) | Record::Proposed(entry) = record { Some(entry) } else { None };
-        self.0.tail().reserve(entry.map_or(1, |entry| entry.bytes().min(SHARED_BYTES_MIN)));
         if self.0.is_empty() {
+            self.0.tail().reserve(FIRST_BYTES);
             self.0.tail().extend([0; LENGTH_BYTES]);
         }
         write_sharing(record, &|bytes| if_same(&entry?.effects, bytes), &mut self.0);

@@ -32,6 +32,7 @@ use crate::message::Route;
 use crate::outbox::Load;
 use crate::position::{NodeId, Vector};
 use crate::replica::{Job, RemoteCaller, Replica};
+use crate::sorted_map::SortedMap;
 use crate::stopwatch::{Lap, Stopwatch};
 use crate::version::Version;
 use acknowledged::Acknowledged;
@@ -54,10 +55,10 @@ pub struct Router {
     active: Vec<u64>,
     resting: Resting,
     /// The tasks in the states `Sent` and `Applying`.
-    sent: BTreeMap<u64, u64>,
+    sent: SortedMap<u64, u64>,
     applying: Vec<u64>,
-    /// The receivers and ids of the writes that can be repeated. It may still have calls that have ended.
-    repeatable: BTreeSet<(NodeId, u64)>,
+    /// For each receiver, the ids of the writes that can be repeated. It may still have calls that have ended.
+    repeatable: SortedMap<NodeId, VecDeque<u64>>,
     /// The tasks of other nodes' blocking commands, by their senders and ids.
     waits: BTreeMap<(NodeId, u64), u64>,
     /// The senders and ids of the other calls without writes that are in progress here.

@@ -54,6 +54,8 @@ pub struct Shard {
     confirmations: Confirmations,
     reports: u64,
     reports_at: Moment,
+    /// `Store::bytes_appended` at the last report.
+    reported_bytes: usize,
     reported: Standing,
 }
 
@@ -83,6 +85,7 @@ impl Shard {
             confirmations,
             reports,
             reports_at,
+            reported_bytes: 0,
             reported,
         };
         shard.set_ring(shard.cx.ring.clone());
@@ -269,6 +272,7 @@ impl Shard {
         }
     }
 
+    #[cold]
     fn on_report(&mut self, from: NodeId, mut report: Report, was_reachable: bool) {
         let cx = &mut self.cx;
         self.replica.iter_mut().for_each(|replica| replica.screen(from, &mut report, cx));
@@ -306,6 +310,7 @@ impl Shard {
     }
 
     /// Does what `serve` does, and everything that a fault, a change or the time may require.
+    #[cold]
     fn review(&mut self) {
         let is_due = self.reports_at <= self.cx.now;
         if is_due {
@@ -335,6 +340,10 @@ impl Shard {
         }
         let is_busy = self.replica.as_ref().is_some_and(|replica| replica.is_unsettled(&self.cx));
         self.sleep(collects_until.or(is_busy.then_some(self.cx.now + BUSY_PERIOD)));
+    }
+
+    fn bytes_appended(&self) -> usize {
+        self.replica.as_ref().map_or(0, |replica| replica.store().bytes_appended())
     }
 
     fn standing(&self) -> Standing {
@@ -373,6 +382,7 @@ impl Shard {
     pub fn send_reports(&mut self) {
         self.cx.view.fault = self.find_fault();
         (self.reports_at, self.reported) = (self.cx.now + REPORT_PERIOD, self.standing());
+        self.reported_bytes = self.bytes_appended();
         let asked = self.asked();
         let asking: Vec<NodeId> = self.cx.peers.asking(self.cx.now).filter(|id| !asked.contains(id)).collect();
         asked.into_iter().for_each(|id| self.send_report(id, true));

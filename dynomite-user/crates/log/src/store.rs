@@ -1,6 +1,6 @@
 //! The entries of the log in memory, by stream. The log is causally closed: it has everything that its entries have seen.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use dynomite_base::Moment;
@@ -8,6 +8,7 @@ use dynomite_base::Moment;
 use crate::entry::Entry;
 use crate::position::{Origin, Vector};
 use crate::rules::{Rule, invariant};
+use crate::sorted_map::SortedMap;
 
 #[derive(Clone)]
 struct Stored {
@@ -19,7 +20,7 @@ struct Stored {
 
 #[derive(Clone, Default)]
 pub struct Store {
-    streams: BTreeMap<Origin, VecDeque<Stored>>,
+    streams: SortedMap<Origin, VecDeque<Stored>>,
     /// The entries up to here were dropped, or were never here.
     floor: Vector,
     logged: Vector,
@@ -64,7 +65,7 @@ impl Store {
         self.bytes += entry.bytes();
         self.bytes_appended = self.bytes_appended.wrapping_add(entry.bytes());
         self.appended += 1;
-        self.streams.entry(entry.origin).or_default().push_back(Stored { entry, order: self.appended, at: now });
+        self.streams.get_or_default(entry.origin).push_back(Stored { entry, order: self.appended, at: now });
     }
 
     fn stored(&self, origin: Origin, number: u64) -> Option<&Stored> {

@@ -7,7 +7,6 @@
 //! To add a form, raise `Version::NEWEST`, append a variant to `Message`, `Record` or `Kind`, and name its version in `since`.
 //! Existing variants never change.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dynomite_base::Moment;
@@ -15,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::members::Ring;
 use crate::position::NodeId;
+use crate::sorted_map::SortedMap;
 
 /// All members must have been ready for so long. A process that a hot restart has replaced is without links for a moment.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
@@ -77,7 +77,7 @@ pub struct Negotiation {
     uses: Version,
     /// An earlier process of this node still serves clients, and its release is unknown.
     has_predecessor: bool,
-    links: BTreeMap<NodeId, Link>,
+    links: SortedMap<NodeId, Link>,
     /// Since when all members are ready for a newer version.
     agreed_since: Option<Moment>,
 }
@@ -109,7 +109,7 @@ impl Negotiation {
     }
 
     pub fn on_announcement(&mut self, from: NodeId, heard: Announcement) {
-        self.links.entry(from).or_default().heard = heard;
+        self.links.get_or_default(from).heard = heard;
         self.adopt(heard.uses);
     }
 

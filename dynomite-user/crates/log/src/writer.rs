@@ -30,7 +30,6 @@ mod partition;
 mod scatter;
 mod versions;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,6 +46,7 @@ use crate::record::FilePiece;
 use crate::replica::Replica;
 use crate::settings::{Limits, Settings};
 use crate::shard::Shard;
+use crate::sorted_map::SortedMap;
 use crate::status::{Impairment, Status};
 use crate::version::{Negotiation, Version};
 use crate::view::View;
@@ -60,7 +60,7 @@ pub struct Writer {
     /// The state of the node, with which a new shard begins.
     cx: Context,
     /// No two of them have a token in common. A shard exists while this node has a replica of it, or is concerned with it.
-    shards: BTreeMap<u64, Shard>,
+    shards: SortedMap<u64, Shard>,
     partition: partition::Partition,
     calls: calls::Calls,
     censuses: Vec<censuses::OpenCensus>,
@@ -195,7 +195,7 @@ impl Writer {
 
     fn ids(&self, selects: impl Fn(&Shard) -> bool) -> ShardIds {
         let mut ids = ShardIds::new();
-        for (id, shard) in &self.shards {
+        for (id, shard) in self.shards.iter() {
             if selects(shard) {
                 ids.push(*id);
             }

@@ -1,7 +1,5 @@
 //! The leader: it proposes decisions, and counts their confirmations.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use dynomite_base::Moment;
 use smallvec::SmallVec;
@@ -15,6 +13,7 @@ use crate::message::{Append, Appended, Message, Quote};
 use crate::peers::REPORT_PERIOD;
 use crate::position::{NodeId, Origin, Vector};
 use crate::rules::{Rule, invariant};
+use crate::sorted_map::SortedMap;
 use crate::store::Store;
 use crate::version::Version;
 use crate::view::View;
@@ -33,7 +32,7 @@ pub(super) struct Leadership {
     round_at: Moment,
     has_majority_at: Moment,
     pub(super) succession: Succession,
-    pub(super) followers: BTreeMap<NodeId, Follower>,
+    pub(super) followers: SortedMap<NodeId, Follower>,
     thrift: Thrift,
     /// The voters that this leader has removed, and that an owner is to replace.
     pub(super) vacancies: usize,
@@ -96,7 +95,7 @@ impl Follower {
 impl Leadership {
     /// A follower has answered as this incarnation.
     fn follower_as(&mut self, id: NodeId, origin: Origin) -> &mut Follower {
-        let follower = self.followers.entry(id).or_default();
+        let follower = self.followers.get_or_default(id);
         self.pending = self.pending.max(Pending::Follower);
         if follower.origin != origin {
             self.has_final_voters = false;
@@ -134,7 +133,7 @@ impl Election {
             round_at: cx.now,
             has_majority_at: cx.now,
             succession: Succession::default(),
-            followers: BTreeMap::new(),
+            followers: SortedMap::default(),
             thrift: Thrift::default(),
             vacancies: 0,
             has_final_voters: false,
@@ -349,7 +348,7 @@ impl Election {
         let spare = own.thrift.spare_follower(&group, |id| own.followers.get(&id).map(Follower::progress), demand, cx);
         let progress = Progress { committed, confirmed, bytes: store.bytes_appended() };
         for &(id, commits_itself) in &group {
-            let follower = own.followers.entry(id).or_default();
+            let follower = own.followers.get_or_default(id);
             let has_news = (follower.sent.0, follower.sent.2) != (last, own.round);
             if spare == Some(id) && !is_heartbeat && own.thrift.postpones(has_news, progress, cx) {
                 continue;

@@ -103,7 +103,7 @@ impl Election {
                 // The message would overtake the entries in a backlog.
                 let is_ready = !is_writing
                     && cx.peers.load(id, cx.now) == Load::Free
-                    && own.followers.get_key_value(&id).as_ref().is_some_and(has_all);
+                    && own.followers.get(&id).is_some_and(|follower| has_all(&(&id, follower)));
                 if is_ready || !succession.is_preparing {
                     self.yields_until = cx.now + HAND_OVER_TIME;
                 }

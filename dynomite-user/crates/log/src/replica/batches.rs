@@ -147,6 +147,7 @@ impl Replica {
     }
 
     /// Between two attempts to write, a datastore that refuses writes serves the reads.
+    #[cold]
     fn send_reads(&mut self, jobs: &mut VecDeque<Job>, cx: &mut Context) {
         if !self.session.is_idle() || !self.phase.is_whole() || self.phase.stop() != Stop::Running {
             return;

@@ -127,6 +127,12 @@ impl Replica {
 
     /// Adds the commands that find the missing keys of cached reads and of new decisions. These jobs wait for a later batch.
     pub(super) fn plan_search(&mut self, flight: &mut Flight, jobs: &mut VecDeque<Job>, cx: &mut Context) {
+        if !self.eviction.has_evicted && cx.cached_reads.is_empty() {
+            for job in jobs {
+                job.search = Search::Done;
+            }
+            return;
+        }
         let (mut keys, view): (BTreeSet<Bytes>, _) = (cx.cached_reads.begin_batch().cloned().collect(), &cx.view);
         let searches = self.eviction.has_evicted && has_near_source(view);
         for job in jobs.iter_mut().filter(|job| job.search != Search::Done) {

@@ -83,6 +83,7 @@ impl Replica {
         }
     }
 
+    #[cold]
     pub(super) fn record_state(&mut self, mut floor: Vector, cx: &mut Context) {
         floor.join(&self.files.saved.floor);
         self.files.saved = self.state(floor, cx);
@@ -95,6 +96,7 @@ impl Replica {
     }
 
     /// The first file of a shard has all entries.
+    #[cold]
     pub(super) fn begin_file(&mut self, is_first: bool, cx: &mut Context) {
         let (mut floor, appended) = (self.store.floor().clone(), self.store.bytes_appended());
         if is_first {

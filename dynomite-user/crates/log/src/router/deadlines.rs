@@ -17,6 +17,7 @@ const LOST_AFTER: Duration = Duration::from_secs(2);
 const TIMEOUT_NEAR: Duration = Duration::from_millis(200);
 
 impl Router {
+    #[cold]
     pub(super) fn retry(&mut self, replica: Option<&Replica>, cx: &mut Context) {
         let own = replica.map_or(Fitness::Unable, |replica| replica.fitness(cx));
         let is_full = replica.is_some_and(|replica| replica.is_full(cx));

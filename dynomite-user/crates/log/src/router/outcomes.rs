@@ -33,7 +33,7 @@ fn has_failed(outcome: &Outcome) -> bool {
 }
 
 impl Router {
-    pub(super) fn close(&mut self, number: u64, cx: &mut Context) -> Option<Box<Task>> {
+    pub(super) fn close(&mut self, number: u64, cx: &mut Context) -> Option<Task> {
         let task = self.tasks.remove(&number)?;
         if let State::Sent { id, .. } = task.state {
             self.sent.remove(&id);
@@ -169,7 +169,7 @@ impl Router {
             && replica.election().delivers_reply((node, id), &applied, replica.store(), cx)
         {
             self.close(number, cx);
-            return cx.calls.on_answer(node, id, &Message::Answer { id, outcome, applied });
+            return cx.calls.on_answer(node, id, Message::Answer { id, outcome, applied });
         }
         let awaits_datastore = task.is_acknowledged_here()
             && match (task.call.barrier, before) {

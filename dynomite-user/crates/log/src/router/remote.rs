@@ -69,7 +69,7 @@ impl Router {
             let oldest = self.oldest_awaited(to).unwrap_or(id);
             receipt =
                 Some(Receipt { sender: cx.process, receiver: cx.peers.process(to), is_repetition: false, oldest });
-            self.repeatable.insert((to, id));
+            self.repeatable.get_or_default(to).push_back(id);
         }
         let message = Message::Call { id, call: Arc::new(call), route, receipt };
         if let Some(task) = self.tasks.get_mut(&number) {
@@ -87,13 +87,14 @@ impl Router {
 
     /// Returns the lowest id of a write that this node may send to that one again.
     fn oldest_awaited(&mut self, node: NodeId) -> Option<u64> {
+        let ids = self.repeatable.get_mut(&node)?;
         loop {
-            let (to, id) = *self.repeatable.range((node, 0)..=(node, u64::MAX)).next()?;
+            let id = *ids.front()?;
             if self.sent.get(&id).and_then(|number| self.tasks.get(number)).is_some_and(|task| task.last_sent.is_some())
             {
                 return Some(id);
             }
-            self.repeatable.remove(&(to, id));
+            ids.pop_front();
         }
     }
 
@@ -167,7 +168,7 @@ impl Router {
             return;
         }
         if task.call.has_writes {
-            cx.calls.on_answer(to, id, &answer);
+            cx.calls.on_answer(to, id, answer.clone());
         }
         let is_short = matches!(&answer, Message::Answer { outcome: Ok(one), .. } if one.frames.len() <= SHORT_BYTES);
         match task.blocking {
@@ -180,7 +181,7 @@ impl Router {
     }
 
     pub(super) fn bounce(&mut self, number: u64, cx: &mut Context) {
-        if let Some(task @ Task { sender: Sender::Node(node, id), .. }) = self.close(number, cx).as_deref() {
+        if let Some(task @ Task { sender: Sender::Node(node, id), .. }) = &self.close(number, cx) {
             self.reply(task, (*node, *id), Message::Bounce { id: *id, is_repeated: task.call.is_repeated }, cx);
         }
     }

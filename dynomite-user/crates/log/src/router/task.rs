@@ -1,12 +1,12 @@
 //! A call in progress, with its sender and its state.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
 use dynomite_protocol::Database;
 use dynomite_protocol::resp::encode;
+use slab::Slab;
 
 use super::NOTHING;
 use crate::batch::{Frames, each_request};
@@ -16,6 +16,7 @@ use crate::effect::name_in;
 use crate::entry::Term;
 use crate::message::{Message, Route, WaitStep};
 use crate::position::{NodeId, Origin, Vector};
+use crate::sorted_map::SortedMap;
 use crate::stopwatch::Stopwatch;
 use crate::waiters::{Awaited, sources};
 
@@ -67,46 +68,57 @@ pub struct Task {
     pub contested: Vec<(Bytes, Awaited)>,
 }
 
-/// The tasks by their numbers, which begin with 1. A task is large, so the map moves only its address.
+/// An empty table keeps the memory of so many tasks.
+const KEPT_TASKS: usize = 256;
+
+/// The tasks by their numbers, which begin with 1. A task is large, so the map has only its place in the slab.
 #[derive(Clone, Default)]
-pub struct Tasks(BTreeMap<u64, Box<Task>>);
+pub struct Tasks {
+    places: SortedMap<u64, usize>,
+    slab: Slab<Task>,
+}
 
 impl Tasks {
     #[inline]
     pub fn insert(&mut self, number: u64, task: Task) {
-        self.0.insert(number, Box::new(task));
+        self.places.insert(number, self.slab.insert(task));
     }
 
-    pub fn remove(&mut self, number: &u64) -> Option<Box<Task>> {
-        self.0.remove(number)
+    pub fn remove(&mut self, number: &u64) -> Option<Task> {
+        let task = self.slab.try_remove(self.places.remove(number)?);
+        if self.is_empty() && self.slab.capacity() > KEPT_TASKS {
+            *self = Tasks::default();
+        }
+        task
     }
 
     pub fn get(&self, number: &u64) -> Option<&Task> {
-        self.0.get(number).map(Box::as_ref)
+        self.slab.get(*self.places.get(number)?)
     }
 
     pub fn get_mut(&mut self, number: &u64) -> Option<&mut Task> {
-        self.0.get_mut(number).map(Box::as_mut)
+        self.slab.get_mut(*self.places.get(number)?)
     }
 
     pub fn after(&self, number: u64) -> impl Iterator<Item = (&u64, &Task)> {
-        self.0.range(number + 1..).map(|(number, task)| (number, task.as_ref()))
+        self.places.iter_from(number + 1).map(|(number, place)| (number, &self.slab[*place]))
     }
 
     pub fn values(&self) -> impl Iterator<Item = &Task> {
-        self.0.values().map(Box::as_ref)
+        self.after(0).map(|(_, task)| task)
     }
 
+    /// The tasks come in any order.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Task> {
-        self.0.values_mut().map(Box::as_mut)
+        self.slab.iter_mut().map(|(_, task)| task)
     }
 
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.places.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.places.is_empty()
     }
 }
 
@@ -114,7 +126,7 @@ impl std::ops::Index<&u64> for Tasks {
     type Output = Task;
 
     fn index(&self, number: &u64) -> &Task {
-        &self.0[number]
+        &self.slab[self.places[number]]
     }
 }
 

@@ -13,6 +13,9 @@ use crate::context::Context;
 use crate::message::Message;
 use crate::replica::{Job, Replica};
 
+/// The memory keeps an entry until all replicas have reported it, so a report is also due after so many bytes.
+const REPORT_BYTES: usize = 2 << 20;
+
 impl Shard {
     /// An event has come that is not routine.
     pub fn require_review(&mut self) {
@@ -43,6 +46,9 @@ impl Shard {
 
     /// Handles the events so far. Returns true if that has needed a review.
     pub fn advance(&mut self) -> bool {
+        if self.is_steady && self.bytes_appended().wrapping_sub(self.reported_bytes) >= REPORT_BYTES {
+            self.reports_at = self.cx.now;
+        }
         if self.is_steady && self.cx.now < self.reports_at {
             #[cfg(feature = "testing")]
             let twin = crate::rules::COMPARES_REVIEWS.get().then(|| self.clone());

@@ -86,6 +86,7 @@ impl Writer {
     }
 
     /// Logs in, reads the markers, and selects the first database.
+    #[cold]
     pub fn greet_datastore(&mut self) {
         let (settings, mut bytes) = (&self.cx.settings, self.cx.settings.greeting.concat());
         let [own, served] = [settings.own_database(), settings.databases.first].map(|number| number.to_string());
@@ -133,6 +134,7 @@ impl Writer {
     }
 
     /// Returns the length of the replies. `None`: they are incomplete, or the datastore has refused a command.
+    #[cold]
     fn on_positions(&mut self, inbox: &[u8]) -> Option<usize> {
         let first = self.cx.settings.greeting.len();
         let replies: Vec<&[u8]> = Frames(inbox).take(first + QUESTIONS).collect();
@@ -184,7 +186,7 @@ impl Writer {
             }
         });
         self.share();
-        for (id, shard) in &mut self.shards {
+        for (id, shard) in self.shards.iter_mut() {
             let marker = marker_of(shard).map(|(_, marker)| *marker);
             let waiting = shard.replica.as_mut().filter(|replica| replica.is_down());
             let count = waiting.and_then(|replica| replica.asks_for_older_files(marker, &shard.cx));

@@ -25,6 +25,10 @@ impl EndTimer {
         }
     }
 
+    pub fn has_begun(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Returns true if `EndsLog::end_log` must be called, after the output is performed.
     pub fn is_due(&self, writer: &Writer) -> bool {
         self.0.is_some_and(|at| at <= writer.cx.now || writer.may_end())

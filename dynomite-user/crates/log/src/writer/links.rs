@@ -1,7 +1,7 @@
 //! The links of a writer: passes each message to the shards that it is for, and to the next node if this one is a relay.
 //! A message names its shard by an id. The tokens of that id precede it once on each link.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 
 use dynomite_ring::TokenSet;
 
@@ -9,6 +9,7 @@ use super::Writer;
 use crate::message::{Ending, Envelope, InvalidMessage, Message};
 use crate::outbox::Load;
 use crate::position::NodeId;
+use crate::sorted_map::SortedMap;
 use crate::version::Version;
 
 #[derive(Default)]
@@ -26,7 +27,7 @@ struct Link {
 
 #[derive(Default)]
 pub struct Links {
-    links: BTreeMap<NodeId, Link>,
+    links: SortedMap<NodeId, Link>,
     /// The nodes that have ever had a link to this process.
     met: BTreeSet<NodeId>,
     /// The tokens of every shard that this process has had or heard of.
@@ -123,7 +124,7 @@ impl Writer {
             used += len;
         }
         let rest = if used == 0 { bytes } else { bytes[used..].to_vec() };
-        self.links.links.entry(through).or_default().pieces = rest;
+        self.links.links.get_or_default(through).pieces = rest;
         Ok(())
     }
 
@@ -134,7 +135,7 @@ impl Writer {
         }
         match envelope.message {
             Message::Shard(ranges) => self.links.learn(TokenSet::new(ranges)),
-            Message::Ending(ending) => self.links.links.entry(through).or_default().ending = ending,
+            Message::Ending(ending) => self.links.links.get_or_default(through).ending = ending,
             Message::Piece(_) => {}
             _ if !self.versions.understands(through) => {}
             Message::Accepted(micros) => self.on_accepted(micros),
@@ -194,7 +195,7 @@ impl Writer {
         if micros == 0 || self.cx.version < Version::HISTORIES {
             return;
         }
-        for (id, link) in &mut self.links.links {
+        for (id, link) in self.links.links.iter_mut() {
             if link.accepted_micros < micros && self.versions.understands(*id) {
                 link.accepted_micros = micros;
                 self.out.messages.push((*id, self.cx.envelope(*id, Message::Accepted(micros))));

@@ -97,10 +97,12 @@ impl Writer {
         }
     }
 
+    #[cold]
     fn follow_ring(&mut self) {
         let ring = self.cx.ring.clone();
         let cut = |shard: &Shard| Some((shard.tokens().id(), ring.cutting(shard.tokens())?));
-        while let Some((id, by)) = self.shards.values().filter(|shard| !is_busy(shard)).find_map(cut) {
+        let next_cut = |writer: &Writer| writer.shards.values().filter(|shard| !is_busy(shard)).find_map(cut);
+        while let Some((id, by)) = next_cut(self) {
             self.divide(id, by);
         }
         self.partition.is_due = self.shards.values().any(|shard| cut(shard).is_some());
@@ -189,6 +191,7 @@ impl Writer {
     }
 
     /// Tells the replicas what they have to share: the datastore, the size of the log, and the rate of copies.
+    #[cold]
     pub(super) fn share(&mut self) {
         self.partition.shares_at = self.cx.now + REPORT_PERIOD;
         let (count, ring) = (self.replicas().count(), &self.cx.ring);

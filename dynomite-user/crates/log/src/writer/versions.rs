@@ -23,6 +23,7 @@ impl Writer {
     }
 
     /// Puts the announcements, and the tokens of new shards, before the other messages of the output.
+    #[cold]
     pub(super) fn negotiate(&mut self) {
         let due = self.versions.advance(self.cx.id, &self.cx.ring, self.cx.now);
         self.follow_version();

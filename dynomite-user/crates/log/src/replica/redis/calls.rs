@@ -20,6 +20,7 @@ use crate::chain::SHARED_BYTES_MIN;
 use crate::context::{Context, Event};
 use crate::effect::forms::Form;
 use crate::effect::{ABSENT, FUNCTIONS, Value, integer, move_into, name_in, write_flush};
+use crate::encoding::copy_replies;
 use crate::message::Trouble;
 use crate::recorder::{self, Target};
 use crate::replica::Replica;
@@ -341,11 +342,8 @@ impl Replica {
             if lacks_script && running.is_repeatable && running.is_awaited && recorded == recorded_before {
                 returned.push(running.task());
             } else {
-                let frames = match &out[..] {
-                    b"+OK\r\n" => Bytes::from_static(b"+OK\r\n"),
-                    short if short.len() < SHARED_BYTES_MIN => Bytes::copy_from_slice(short),
-                    _ => std::mem::take(&mut out).into(),
-                };
+                let frames =
+                    if out.len() < SHARED_BYTES_MIN { copy_replies(&out) } else { std::mem::take(&mut out).into() };
                 answers.push(Replies { guards, ..Replies::of(frames) });
             }
         }
