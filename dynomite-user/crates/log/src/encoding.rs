@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
+use smallvec::SmallVec;
 
 use crate::chain::{Chain, SHARED_BYTES_MIN};
 
@@ -75,11 +76,13 @@ pub fn read_arc<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Resu
 }
 
 /// Reads a list of values as `read_arc` does.
-pub fn read_arcs<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<Vec<Arc<T>>, D::Error> {
+pub fn read_arcs<'de, T: Deserialize<'de>, L: FromIterator<Arc<T>>, D: Deserializer<'de>>(
+    from: D,
+) -> Result<L, D::Error> {
     #[derive(Deserialize)]
     #[serde(bound = "T: Deserialize<'de>")]
     struct Item<T>(#[serde(deserialize_with = "read_arc")] Arc<T>);
-    Ok(Vec::<Item<T>>::deserialize(from)?.into_iter().map(|item| item.0).collect())
+    Ok(SmallVec::<[Item<T>; 2]>::deserialize(from)?.into_iter().map(|item| item.0).collect())
 }
 
 /// Writes the length of a frame's body into the first bytes of the frame.

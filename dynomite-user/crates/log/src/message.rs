@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use crate::call::{Call, Outcome};
 use crate::chain::Chain;
@@ -328,7 +329,7 @@ pub(crate) struct Append {
     /// The number and the term of the decision before `entries`.
     pub previous: (u64, Term),
     #[serde(deserialize_with = "read_arcs")]
-    pub entries: Vec<Arc<Entry>>,
+    pub entries: SmallVec<[Arc<Entry>; 2]>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

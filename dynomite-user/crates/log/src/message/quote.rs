@@ -82,7 +82,8 @@ mod tests {
     fn only_the_quoted_bytes_complete_an_append() {
         let (origin, seen, term, base, previous) = Default::default();
         let effects = "<first|second>".into();
-        let entries = vec![Entry { origin, number: 1, micros: 0, shard: 0, seen, decision: None, effects }.into()];
+        let entries =
+            smallvec::smallvec![Entry { origin, number: 1, micros: 0, shard: 0, seen, decision: None, effects }.into()];
         let append = Append { term, round: 0, committed: 0, base, previous, entries };
         let frames = b"a second, a first";
         let quote =
