@@ -60,6 +60,10 @@ strict_script_keys: true
 legacy_metrics: false
 workers: {{ (.Values.resources.requests).cpu | default (.Values.resources.limits).cpu | default 1 | include "dynomite.quantity" | max 1 }}
 kernel: {mode: {{ ternary "auto" "off" .Values.fastPath | quote }}}
+{{- /* The fast path mounts the host's cgroups, which hides the container's limit from the node. */}}
+{{- if and .Values.fastPath (.Values.resources.limits).memory }}
+memory_bytes_max: {{ include "dynomite.quantity" .Values.resources.limits.memory | quote }}
+{{- end }}
 {{- end -}}
 
 {{/* Each pod appends its datacenter, rack, tokens and name. */}}
