@@ -79,6 +79,39 @@ fn many_slow_reads_depose_no_leader() {
 }
 
 #[test]
+fn costly_requests_depose_no_leader() {
+    for (millis, clients, depth, line, reply) in [
+        (8, 1, 1000, "LRANGE missing 0 -1", "*0\r\n"),
+        (8, 1, 1000, "LREM missing 0 a", ":0\r\n"),
+        (8, 12, 16, "LRANGE missing 0 -1", "*0\r\n"),
+        (20, 80, 1, "LRANGE missing 0 -1", "*0\r\n"),
+    ] {
+        let slowness = Slowness { micros_per_command: 1000 * millis, nanos_per_byte: 0 };
+        check(slowness, clients, &words(line).repeat(depth), &reply.repeat(depth));
+    }
+}
+
+#[test]
+fn a_queue_longer_than_the_timeout_wastes_no_execution() {
+    let (mut world, _, [follower, _]) = at_quorum();
+    let clients = LIGHT..LIGHT + 600;
+    for client in clients.clone() {
+        connect(&mut world, follower, client);
+    }
+    for node in &mut world.nodes {
+        node.slowness = Slowness { micros_per_command: 6000, nanos_per_byte: 0 };
+    }
+    for client in clients.clone() {
+        world.send(follower, client, &words("STRLEN missing"));
+    }
+    world.run(TIMEOUT_MILLIS + 500);
+    let (good, errors): (Vec<_>, Vec<_>) =
+        clients.map(|client| replies(&mut world, client)).partition(|reply| reply == ":0\r\n");
+    assert!(good.len() > 300 && !errors.is_empty(), "{} good replies", good.len());
+    assert_eq!(errors.iter().find(|error| !error.ends_with("nothing is executed\r\n")), None);
+}
+
+#[test]
 fn transactions_and_scripts_stay_in_their_pipeline() {
     const COUNT: u64 = 1000;
     let lines = |text: &str| text.split(';').flat_map(words).collect::<Vec<u8>>();

@@ -390,6 +390,8 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
             sentinel_names: config.sentinel_names(),
             timeout: config.timeout,
             outstanding_max: config.max_msgs.div_ceil(workers),
+            // Unexpected values of 1 MiB then take a tenth of the budget.
+            window_max: (config.memory_budget() / 10) >> 20,
             compares_clocks: config.protocol == Protocol::Resp,
             read_levels: (!config.read_levels.is_empty()).then(|| config.read_levels.clone().into()),
             route: RouteSettings {

@@ -145,6 +145,7 @@ impl World {
             databases: Default::default(),
             timeout: TIMEOUT,
             outstanding_max: 10_000,
+            window_max: usize::MAX,
             compares_clocks: true,
             route: RouteSettings { remote_reads: random.one_in(2), ..RouteSettings::default() },
         };

@@ -35,6 +35,7 @@ use crate::chain::Chain;
 use crate::settings::Names;
 use commands::{Commands, REUSED_BYTES_MAX};
 use long_replies::LongReplies;
+pub use long_replies::{has_dropped_reply, room_for_reply};
 use rereads::Rereads;
 use sets::Sets;
 use stages::{Staged, Stages};

@@ -105,7 +105,7 @@ pub use position::{NodeId, Vector};
 pub use record::FilePiece;
 pub use recorder::bare_libraries;
 pub use replica::{Left, Remainder, WRITTEN_LATER};
-pub use request::needs_leader;
+pub use request::{is_costly, needs_leader};
 pub use settings::{Limits, Settings};
 pub use status::{Counts, Impairment, PeerLag, Status};
 pub use version::Version;

@@ -1,6 +1,10 @@
 //! The questions that the general part of the log asks about a client's request, in either protocol.
 
-use dynomite_protocol::{Kind, Protocol, Request, Routing, Stateful};
+use std::sync::LazyLock;
+
+use dynomite_protocol::resp::commands::COMMANDS;
+use dynomite_protocol::resp::facts;
+use dynomite_protocol::{Command, Kind, Protocol, Request, Routing, Stateful};
 
 use crate::effect::forms::{self, Form};
 use crate::memcached;
@@ -12,6 +16,20 @@ pub fn needs_leader(request: &Request<'_>) -> bool {
         Protocol::Resp => forms::needs_leader(request),
         Protocol::Memcache => memcached::needs_leader(request),
     }
+}
+
+/// Returns true for a *costly* request: the stored data decide how long it takes, as with SORT or a script.
+#[inline]
+pub fn is_costly(request: &Request<'_>) -> bool {
+    static BY_VERB: LazyLock<Vec<bool>> = LazyLock::new(|| COMMANDS.iter().map(is_costly_command).collect());
+    // A module's command has no row.
+    request.protocol == Protocol::Resp && BY_VERB.get(usize::from(request.command.verb.0)).is_none_or(|costly| *costly)
+}
+
+fn is_costly_command(command: &Command) -> bool {
+    // Redis does not call these fast, but their usual cost follows from the size of the request.
+    let is_overwrite = matches!(command.name, "set" | "setex" | "psetex" | "mset" | "del" | "restore");
+    !is_overwrite && command.name != "exec" && facts::flags(command).all(|flag| flag != "fast")
 }
 
 /// Returns true if the reply or the effect of a request depends on what its keys hold.

@@ -147,3 +147,57 @@ fn the_writes_for_a_frozen_replica_do_not_pile_up() {
     let grown = peak_megabytes(node) - before;
     assert!(grown < BUDGET_MEGABYTES, "the writes have added {grown} MB");
 }
+
+#[test]
+fn one_read_of_more_than_the_budget_gets_an_error_in_the_log() {
+    let value = "v".repeat(VALUE_BYTES);
+    for (shape, write, read) in [
+        (Shape::log(1, 3, 1), request(["SET", "k", &value]), "MGET"),
+        (Shape::memcached_log(1, 3, 1), format!("set k 0 0 {VALUE_BYTES}\r\n{value}\r\n").into(), "get"),
+    ] {
+        let Some(cluster) = Cluster::start(limited(shape)) else { return };
+        let leader = &cluster.members[cluster.until_led()].node;
+        let (mut client, before) = (leader.client(), peak_megabytes(leader));
+        client.send(&write);
+        let stored = client.line();
+        client.send(format!("{read}{}\r\n", " k".repeat(BUDGET_MEGABYTES + 20)).as_bytes());
+        assert!(client.line().ends_with("The replies in progress are longer than reply_bytes_max"));
+        client.send(&write);
+        assert_eq!(client.line(), stored);
+        assert!(peak_megabytes(leader) - before < BUDGET_MEGABYTES);
+    }
+}
+
+/// Lets so many clients each send a pipeline of long reads, after one of short reads.
+fn check_long_reads(shape: Shape, clients: usize, depth: usize) {
+    let Some(cluster) = Cluster::start(limited(shape)) else { return };
+    let mut clients: Vec<_> = (0..clients).map(|_| cluster.client(2)).collect();
+    let value = "v".repeat(VALUE_BYTES);
+    assert_eq!(clients[0].call(["SET", "large", &value]), Value::ok());
+    let before: Vec<_> = cluster.members.iter().map(|member| peak_megabytes(&member.node)).collect();
+    for (line, expected) in [("EXISTS large", Value::Integer(1)), ("GET large", Value::bulk(value))] {
+        for client in &mut clients {
+            client.send(&words(line).repeat(depth));
+        }
+        for client in &mut clients {
+            for _ in 0..depth {
+                let reply = client.reply();
+                assert!(reply == expected, "{:.200}", reply.text());
+            }
+        }
+    }
+    for (member, before) in cluster.members.iter().zip(before) {
+        assert!(peak_megabytes(&member.node) - before < BUDGET_MEGABYTES);
+    }
+}
+
+#[test]
+fn a_pipeline_may_read_more_than_the_budget() {
+    check_long_reads(Shape::log(1, 3, 1), 1, 200);
+    check_long_reads(Shape::redis(1, 3, 1), 1, 200);
+}
+
+#[test]
+fn long_reads_of_several_clients_take_turns_in_the_log() {
+    check_long_reads(Shape::log(1, 3, 1), 8, 4);
+}

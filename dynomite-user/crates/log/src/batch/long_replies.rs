@@ -15,6 +15,17 @@ use super::{Batch, Frames, Progress};
 const SHORT_BYTES: usize = 16 << 10;
 const TOO_LONG: &[u8] = b"-ERR Dynomite: The replies in progress are longer than reply_bytes_max\r\n";
 
+/// Returns the greatest size of a reply that follows so many kept bytes.
+pub fn room_for_reply(limit: usize, kept: usize) -> usize {
+    limit.saturating_sub(kept).max(SHORT_BYTES)
+}
+
+/// Returns true if an error has replaced one of these replies for lack of room.
+pub fn has_dropped_reply(replies: &[u8]) -> bool {
+    let text = TOO_LONG[b"-ERR".len()..].trim_ascii_end();
+    Frames(replies).any(|reply| reply.trim_ascii_end().ends_with(text))
+}
+
 #[derive(Clone, Default)]
 pub struct LongReplies {
     kept: Vec<u8>,
@@ -31,7 +42,7 @@ impl LongReplies {
         let mut used = 0;
         while let Some(may_drop) = self.awaited.front() {
             let rest = &inbox[used..];
-            let room = if *may_drop { limit.saturating_sub(self.kept.len()).max(SHORT_BYTES) } else { usize::MAX };
+            let room = if *may_drop { room_for_reply(limit, self.kept.len()) } else { usize::MAX };
             match self.scanner.scan(rest) {
                 Scanned::Reply { len, .. } => {
                     let is_dropped = std::mem::take(&mut self.is_dropping) || len > room;

@@ -91,6 +91,7 @@ impl Driver {
             }
             Stage::Open(connection, round @ None) if self.rests_until <= view.now => {
                 connection.may_be_flushing = view.now < self.flushes_until;
+                connection.reply_bytes_max = view.settings.limits.replies;
                 let clock = (&mut self.tokens, view.wall_micros / 1000);
                 *round = Some(Box::new(Round::begin(&self.waiting, connection, clock, out)));
                 self.waiting.clear();
@@ -124,8 +125,15 @@ impl Driver {
         if let Some(why) = server.refusal {
             return Some(Received { end: Some(End::Refusal(why)), ..Received::default() });
         }
-        self.stage =
-            Stage::Open(Connection { server, positions: Positions::of(replies[2]), may_be_flushing: false }, None);
+        self.stage = Stage::Open(
+            Connection {
+                server,
+                positions: Positions::of(replies[2]),
+                may_be_flushing: false,
+                reply_bytes_max: usize::MAX,
+            },
+            None,
+        );
         Some(Received { used: inbox.len() - rest.len(), ..Received::default() })
     }
 

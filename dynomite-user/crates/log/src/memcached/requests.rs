@@ -178,6 +178,11 @@ impl Sent {
         Ok(Sent { expect, key, verb, change, without_key })
     }
 
+    /// Returns true if no effect depends on the reply.
+    pub fn only_reads(&self) -> bool {
+        matches!(self.change, Change::Nothing)
+    }
+
     pub fn is_arithmetic(&self) -> bool {
         matches!(self.verb, verbs::INCR | verbs::DECR | verbs::MA | verbs::MA_CAS)
     }

@@ -33,6 +33,8 @@ pub struct Connection {
     pub positions: Positions,
     /// A delayed flush of another client may still be deleting every new item, which it does for a second.
     pub may_be_flushing: bool,
+    /// `Limits::replies`.
+    pub reply_bytes_max: usize,
 }
 
 /// The reply to an operation.
@@ -101,6 +103,10 @@ pub struct Round {
     slots: Vec<Slot>,
     awaited: VecDeque<Awaited>,
     scanner: ReplyScanner,
+    /// The size of the replies to clients so far.
+    reply_bytes: usize,
+    /// The start of the next reply was dropped.
+    is_dropping: bool,
     next: Exchange,
     /// The requests that have no commands yet, with the slots of their calls.
     calls: VecDeque<(usize, Bytes)>,

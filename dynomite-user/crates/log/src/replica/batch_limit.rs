@@ -1,5 +1,7 @@
 //! Limits the calls of a batch by the cost of the last one. A datastore answers a transaction only at its end, so a long
 //! batch would make a busy leader look like a silent one. A shared call counts once for each of its clients.
+//!
+//! Costly requests have a limit of their own, because a batch of GETs says nothing about them.
 
 use std::time::Duration;
 
@@ -12,27 +14,58 @@ const CALLS_MIN: usize = 4;
 const FIRST_CALLS: usize = 64;
 const GROWTH: usize = 4;
 
+/// Each costly request beyond the first ones gives the datastore more time, up to a limit.
+const COSTLY_WITHOUT_GRACE: usize = 16;
+const GRACE_PER_REQUEST: Duration = Duration::from_millis(50);
+const GRACE_MAX: Duration = Duration::from_secs(2);
+
 #[derive(Clone, Copy)]
 pub struct BatchLimit {
     calls: usize,
+    costly: usize,
+    took: Duration,
 }
 
 impl Default for BatchLimit {
     fn default() -> BatchLimit {
-        BatchLimit { calls: FIRST_CALLS }
+        BatchLimit { calls: FIRST_CALLS, costly: FIRST_CALLS, took: Duration::ZERO }
     }
 }
 
+/// Returns the limit that follows a batch with so many calls or requests.
+fn next_limit(count: usize, took: Duration, reply_bytes: usize) -> usize {
+    let by_time = count.saturating_mul(TIME.as_micros() as usize) / (took.as_micros() as usize).max(1);
+    let by_size = count.saturating_mul(REPLY_BYTES) / reply_bytes.max(1);
+    by_time.min(by_size).clamp(CALLS_MIN, FIRST_CALLS.max(GROWTH * count))
+}
+
+/// Returns how much longer than usual a datastore may be silent with so many costly requests.
+pub fn grace(costly: usize) -> Duration {
+    (GRACE_PER_REQUEST * costly.saturating_sub(COSTLY_WITHOUT_GRACE) as u32).min(GRACE_MAX)
+}
+
 impl BatchLimit {
-    /// Returns the limit that follows a batch with so many calls.
-    pub fn after(calls: usize, took: Duration, reply_bytes: usize) -> BatchLimit {
-        let by_time = calls.saturating_mul(TIME.as_micros() as usize) / (took.as_micros() as usize).max(1);
-        let by_size = calls.saturating_mul(REPLY_BYTES) / reply_bytes.max(1);
-        BatchLimit { calls: by_time.min(by_size).clamp(CALLS_MIN, FIRST_CALLS.max(GROWTH * calls)) }
+    pub fn on_batch(&mut self, calls: usize, costly: usize, took: Duration, reply_bytes: usize) {
+        self.took = took;
+        self.calls = next_limit(calls, took, reply_bytes);
+        if costly > 0 {
+            self.costly = next_limit(costly, took, reply_bytes);
+        }
+    }
+
+    /// Returns true if a call has waited so long that it would probably time out in its batch. The oldest calls go first,
+    /// so under overload the datastore would otherwise execute only such calls.
+    pub fn is_too_late(self, waited: Duration, left: Duration) -> bool {
+        left < waited && left < 2 * self.took.min(2 * TIME)
     }
 
     pub fn calls(self) -> usize {
         self.calls
+    }
+
+    /// Returns true if a batch may grow to so many calls, while it has so many costly requests.
+    pub fn admits(self, calls: usize, costly: usize) -> bool {
+        calls <= self.calls && costly < self.costly
     }
 }
 
@@ -42,7 +75,7 @@ mod tests {
 
     #[test]
     fn slow_or_large_batches_shrink_and_cheap_ones_grow() {
-        let after = |calls, millis, bytes| BatchLimit::after(calls, Duration::from_millis(millis), bytes).calls();
+        let after = |calls, millis, bytes| next_limit(calls, Duration::from_millis(millis), bytes);
         assert_eq!([after(1, 0, 0), after(64, 1, 640)], [64, 256]);
         assert_eq!([after(64, 64 * 8, 640), after(1, 8, 10), after(1, 3000, 10)], [25, 25, 4]);
         assert_eq!(after(64, 50, 64 << 20), 8);

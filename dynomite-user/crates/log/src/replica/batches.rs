@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::batch_limit::BatchLimit;
 use super::flight::Flight;
 use super::job::{Job, Running};
-use super::{Replica, cache, quotes};
+use super::{Replica, batch_limit, cache, quotes};
 use crate::batch::{Frames, Progress};
 use crate::call::{Failure, Replies};
 use crate::context::{Context, Event};
@@ -165,7 +164,8 @@ impl Replica {
     }
 
     fn send_flight(&mut self, mut flight: Box<Flight>, cx: &mut Context) {
-        flight.overdue_at = flight.overdue_at + Duration::from_millis((flight.batch.bytes() / BYTES_A_MILLI) as u64);
+        let transfer = Duration::from_millis((flight.batch.bytes() / BYTES_A_MILLI) as u64);
+        flight.overdue_at = flight.overdue_at.max(cx.now + SILENCE + batch_limit::grace(flight.costly)) + transfer;
         if self.needs_marker(&flight, cx.now) {
             self.send_with_marker(&mut flight, cx);
         } else {
@@ -242,7 +242,12 @@ impl Replica {
                 self.speculation.on_answer();
                 flight.observe(cx);
                 if !flight.jobs.is_empty() {
-                    self.batch_limit = BatchLimit::after(flight.clients, cx.now.since(flight.sent_at), replies.len());
+                    self.batch_limit.on_batch(
+                        flight.clients,
+                        flight.costly,
+                        cx.now.since(flight.sent_at),
+                        replies.len(),
+                    );
                 }
                 self.limits.on_executed(&flight.batch);
                 flight.batch.forget_commands();
@@ -343,6 +348,9 @@ impl Replica {
             false => self.complete_calls(flight, &mut replies, records, &mut effects, cx),
         };
 
+        if all.len() >= cx.settings.limits.replies / 4 {
+            flight.return_displaced_reads(&mut answers, cx);
+        }
         if let Some((marker, bytes)) = flight.marker.take() {
             self.markers.on_written(marker, bytes);
         }

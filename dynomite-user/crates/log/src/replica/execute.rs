@@ -57,7 +57,8 @@ impl Replica {
             let awaits_entries = watching::awaits_entries(flight, &job.call);
             self.holds_entries |= awaits_entries;
             let is_ready = (flight.jobs.is_empty() || job.term == flight.term)
-                && (flight.jobs.is_empty() || flight.clients + job.call.clients() <= self.batch_limit.calls())
+                && (flight.jobs.is_empty()
+                    || self.batch_limit.admits(flight.clients + job.call.clients(), flight.costly))
                 && flight.batch.count() - first < COMMANDS_MAX
                 && (flight.batch.bytes() < BYTES_MAX || flight.jobs.is_empty())
                 && (!self.libraries.is_unchecked() || flight.write_error.is_some())
@@ -112,6 +113,8 @@ impl Replica {
             Some(Failure::NoDatabase)
         } else if !cx.calls.may_repeat(&job.call, cx.now) {
             Some(Failure::Unconfirmed)
+        } else if self.batch_limit.is_too_late(cx.now.since(job.since), job.deadline.since(cx.now)) {
+            Some(if job.call.has_writes && self.is_full(cx) { Failure::LogFull } else { job.failure })
         } else if job.call.may_be_unshared() && self.must_unshare(job, cx) {
             Some(Failure::Unshared)
         } else {

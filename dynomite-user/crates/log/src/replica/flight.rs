@@ -14,7 +14,7 @@ use super::redis::audit::Inquiry;
 use super::redis::insertions::Insertions;
 use super::redis::outside_flushes::FlushCheck;
 use super::steps::Step;
-use crate::batch::{Batch, reuse};
+use crate::batch::{Batch, has_dropped_reply, reuse};
 use crate::call::{Failure, Replies};
 use crate::context::{Context, Event};
 use crate::coverage::Branch;
@@ -41,6 +41,8 @@ pub struct Flight {
     pub jobs: Vec<Running>,
     /// The number of clients that the jobs serve.
     pub clients: usize,
+    /// The number of their requests for which `is_costly` holds.
+    pub costly: usize,
     /// Buffers for the replies of all jobs, and for those of one.
     pub answers: Vec<Replies>,
     pub replies: Vec<u8>,
@@ -114,6 +116,25 @@ impl Flight {
     /// The calls are routed again. `event` says whether the datastore may have executed them.
     pub fn return_jobs(&self, event: fn(u64) -> Event, cx: &mut Context) {
         cx.events.extend(self.jobs.iter().filter(|job| job.is_awaited).map(|job| event(job.task())));
+    }
+
+    /// Repeats the reads whose replies had no room beside those of other clients. `answers` has one item for each job.
+    #[cold]
+    pub fn return_displaced_reads(&mut self, answers: &mut Vec<Replies>, cx: &mut Context) {
+        let mut bytes_before = 0;
+        for (running, replies) in std::mem::take(&mut self.jobs).into_iter().zip(std::mem::take(answers)) {
+            let lacks_reply = running.is_awaited && !running.has_writes() && has_dropped_reply(&replies.frames);
+            let follows_long_replies = bytes_before >= cx.settings.limits.replies / 8;
+            bytes_before += replies.frames.len();
+            if lacks_reply && running.job.call.may_be_unshared() {
+                cx.events.push_back(Event::Done(running.task(), Err(Failure::Unshared), Vector::default()));
+            } else if lacks_reply && follows_long_replies {
+                cx.events.push_back(Event::Returned(running.task()));
+            } else {
+                self.jobs.push(running);
+                answers.push(replies);
+            }
+        }
     }
 
     /// The batch makes no entry. A decision that was never proposed is void, and its calls are repeated. But without another

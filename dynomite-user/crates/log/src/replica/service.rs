@@ -113,7 +113,9 @@ impl Replica {
     pub(super) fn lags(&self, view: &View) -> bool {
         // A flush in steps takes as long at each replica, and so would a script.
         let runs_script = self.session.flight().is_some_and(|flight| flight.scripts.is_some());
-        let oldest = self.store.next(&self.applied).filter(|_| self.listing.is_none() && !runs_script);
+        // The leader's own decisions count as applied only with the next batch, but its datastore has them.
+        let oldest = self.store.beyond(&self.applied).find(|entry| !self.speculation.includes(entry));
+        let oldest = oldest.filter(|_| self.listing.is_none() && !runs_script);
         let oldest = oldest.filter(|entry| self.store.age_of(entry, view.now) >= LAG_MAX);
         let mut near = view.members.group().filter_map(|id| view.peers.report(id, view.now));
         oldest.is_some_and(|entry| {

@@ -6,18 +6,16 @@ mod effects;
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::time::Duration;
 
 use dynomite_base::stats::spans::Traced;
-use dynomite_base::{Address, MissedWrite, Moment, PeerStat, Stat, Stats};
-use dynomite_protocol::resp::encode::Version;
-use dynomite_protocol::{Databases, Expect, Fault, Protocol, ReplyScanner, write_error};
-use dynomite_ring::{NodeState, PeerId, Place, Topology};
+use dynomite_base::{Address, Moment, Stat, Stats};
+use dynomite_protocol::{Databases, Fault, Protocol, ReplyScanner, write_error};
+use dynomite_ring::{PeerId, Place, Topology};
 use dynomite_state::{Control, MemoryUse, MissedWrites, RateLimitedLog, WriteTracker};
 use dynomite_tls::Connector;
 use slab::Slab;
 
-use super::budget::{REPLY_REFUSED, Shares};
+use super::budget::{REPLY_REFUSED, Shares, UNIT_BYTES};
 use super::buffer::Pool;
 use super::client::Client;
 use super::datastore::{Datastore, SentToDatastore};
@@ -27,9 +25,9 @@ use super::link::Link;
 use super::peer::{self, SendContext};
 use super::peer_server::Role;
 use super::peers::Peers;
-use super::transport::{PollToken, Socket, Transport, UnixSocket};
+use super::transport::{PollToken, Transport, UnixSocket};
 use crate::connection::client::WorkList;
-use crate::coordinator::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
+use crate::coordinator::{ClientId, Leg, SendError};
 
 const CLIENT_ID: &[u8] = b"*2\r\n$6\r\nCLIENT\r\n$2\r\nID\r\n";
 pub const HELLO_3: &[u8] = b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n";
@@ -384,12 +382,18 @@ impl<T: Transport> Io<T> {
             Role::Client => self.settings.client_output_max,
             Role::Peer(_) => self.settings.peers.queue_max,
         };
-        let has_room = connection.account.try_add_replies(
-            connection.outbox.held(),
-            reply.len(),
-            &self.settings.shares,
-            &self.memory,
-        );
+        // A link serves many clients, so errors replace its long replies before it would be closed.
+        let fills_link = matches!(connection.role, Role::Peer(_))
+            && stat != Stat::client_pushes
+            && reply.len() >= UNIT_BYTES
+            && connection.outbox.len() > output_max / 4 * 3;
+        let has_room = !fills_link
+            && connection.account.try_add_replies(
+                connection.outbox.held(),
+                reply.len(),
+                &self.settings.shares,
+                &self.memory,
+            );
         // No error can stand for a message.
         if connection.outbox.len() > output_max || !has_room && stat == Stat::client_pushes {
             if let (Role::Client, Stat::client_replies) = (&connection.role, stat) {

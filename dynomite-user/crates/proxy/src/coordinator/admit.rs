@@ -31,6 +31,12 @@ impl Coordinator {
         self.flight.len() >= CROWDED && self.topology.has_one_copy() && !self.topology.is_alone()
     }
 
+    /// A single node passes each reply on when it arrives, so its clients need no `Window`.
+    #[inline]
+    pub(super) fn has_windows(&self) -> bool {
+        !self.topology.is_alone() || self.has_log()
+    }
+
     /// Returns true if `admit` would let so many simple requests pass as far as their user may send them, and nothing in this
     /// node needs to see them one by one. **A new condition in `admit` needs one here.**
     pub(super) fn admits_series(&self, client: ClientId, state: &ClientState, requests: usize) -> bool {
@@ -91,6 +97,7 @@ impl Coordinator {
             return Some(admission);
         }
         let has_log = self.has_log();
+        let has_window = requester == Requester::Client && self.has_windows();
         let Some(state) = client_mut(&mut self.clients, client) else { return Some(Admission::Accepted) };
         if state.requester == Requester::Client
             && let Some(why) = state.session.refusal(request)
@@ -119,6 +126,15 @@ impl Coordinator {
             }
         }
         let Some(state) = client_mut(&mut self.clients, client) else { return Some(Admission::Accepted) };
+        if has_window {
+            let (unanswered, window) = (state.reply_queue.len(), &mut state.reply_queue.window);
+            if unanswered == 0 {
+                window.begin_round(self.settings.timeout, now);
+            } else if !window.try_add(request, unanswered, self.settings.window_max) {
+                state.phase.await_replies();
+                return Some(Admission::RetryLater);
+            }
+        }
         let has_state = !state.begun.is_idle() || matches!(request.command.routing, Routing::Stateful(_));
         if !state.session.database().is_first()
             && let Some(refused) = self.refuse_in_database(client, request, effects)

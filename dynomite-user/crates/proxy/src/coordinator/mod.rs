@@ -62,6 +62,8 @@ pub struct CoordinatorSettings {
     pub timeout: Duration,
     /// Maximum number of requests in progress per worker. Further requests are refused.
     pub outstanding_max: usize,
+    /// The most reads of one client that are in progress in a cluster, however short its replies have been.
+    pub window_max: usize,
     pub route: RouteSettings,
     /// Those of new connections. `None`: no prefix has a level of its own.
     pub read_levels: Option<Arc<ReadLevels>>,

@@ -8,11 +8,14 @@ use dynomite_protocol::resp::encode;
 use dynomite_protocol::{Expect, Scanned};
 
 use super::{Awaited, Connection, MarkerLoss, NULL, Round, Slot};
+use crate::batch::room_for_reply;
 use crate::memcached::item::{self, Fetched, Item, Tokens};
 use crate::memcached::key_lists::KeyLists;
 use crate::memcached::positions::POSITIONS;
 use crate::memcached::requests::{Sent, Sequel, write_deletion};
 use crate::memcached::server::{SERVER_QUESTIONS, Server};
+
+const TOO_LONG: &[u8] = b"SERVER_ERROR Dynomite: The replies in progress are longer than reply_bytes_max\r\n";
 
 impl Awaited {
     fn expect(&self) -> Expect {
@@ -41,15 +44,26 @@ impl Round {
     ) -> Option<usize> {
         let mut used = 0;
         while let Some(awaited) = self.awaited.front() {
+            let room = match awaited {
+                Awaited::Request(_, sent) if sent.only_reads() => {
+                    room_for_reply(connection.reply_bytes_max, self.reply_bytes)
+                }
+                _ => usize::MAX,
+            };
             let (len, is_error) = match awaited {
                 Awaited::Refusal(..) => (0, false),
                 _ => match self.scanner.scan(awaited.expect(), &inbox[used..]) {
                     Scanned::Reply { len, is_error } => (len, is_error),
+                    Scanned::Incomplete { need } if self.is_dropping || need > room => {
+                        self.is_dropping = true;
+                        return Some(used + self.scanner.pass_over(&inbox[used..]));
+                    }
                     Scanned::Incomplete { .. } => break,
                     Scanned::Broken => return None,
                 },
             };
-            let reply = &inbox[used..used + len];
+            let is_dropped = std::mem::take(&mut self.is_dropping) || len > room;
+            let reply = if is_dropped { TOO_LONG } else { &inbox[used..used + len] };
             used += len;
             match self.awaited.pop_front()? {
                 Awaited::End if reply == b"MN\r\n" => self.plan_next_exchange(connection, (tokens, now), out),
@@ -147,6 +161,7 @@ impl Round {
         {
             self.next.put(&sent.key, Some(item), seconds.map(|seconds| now + 1000 * seconds), now);
         }
+        self.reply_bytes += reply.len();
         let (replies, effects) = self.call(slot);
         encode::bulk(&sent.reply(reply), replies);
         match sent.write_effects(reply, now, effects) {
@@ -200,7 +215,7 @@ impl Round {
     fn on_flushes(
         &mut self,
         reply: &[u8],
-        Connection { server, positions, may_be_flushing }: &mut Connection,
+        Connection { server, positions, may_be_flushing, .. }: &mut Connection,
         token: u64,
     ) {
         let before = std::mem::replace(&mut server.flushes, Server::of(reply, &[]).flushes);

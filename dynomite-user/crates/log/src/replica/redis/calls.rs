@@ -27,6 +27,7 @@ use crate::replica::Replica;
 use crate::replica::flight::Flight;
 use crate::replica::flush::flushed_by;
 use crate::replica::job::{Job, Running};
+use crate::request::is_costly;
 use crate::view::View;
 
 /// The requests of one call.
@@ -120,6 +121,7 @@ impl Replica {
             // A datastore with MISCONF also refuses the PING of a barrier.
             has_write |= request.is_ok_and(|one| one.command.kind == Access::Write || one.command.name == "ping");
             flight.requests[usize::from(request.is_ok_and(|one| one.command.kind == Access::Write))] += 1;
+            flight.costly += usize::from(request.is_ok_and(is_costly));
             let planned = match request.map(|request| (request, request.command.routing)) {
                 // The client's node has learned the command, and this one has not. The datastore refuses the changed name.
                 Err(name) => {

@@ -18,6 +18,7 @@ pub(crate) mod request_info;
 pub(crate) mod sentinel;
 pub(crate) mod series_replies;
 pub(crate) mod transactions;
+mod window;
 pub(crate) mod withdrawn;
 
 use std::sync::{Arc, OnceLock};

@@ -9,6 +9,7 @@ use dynomite_protocol::Request;
 use dynomite_protocol::resp::session::Mute;
 
 use crate::coordinator::clients::request_info::RequestInfo;
+use crate::coordinator::clients::window::Window;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::run::in_flight::Ticket;
 
@@ -52,6 +53,7 @@ pub struct ReplyQueue {
     /// Messages that follow the replies before these positions.
     pushes: VecDeque<(u64, Vec<u8>)>,
     pub mute: Mute,
+    pub(crate) window: Window,
     /// The request that gets the next position.
     pub next: RequestInfo,
 }
@@ -177,6 +179,7 @@ impl ReplyQueue {
         effects: &mut impl Effects,
     ) {
         RequestInfo::all_answered(self.slots.iter().map(|slot| &slot.info), frames, client, micros, stats, effects);
+        self.window.on_replies(frames.len(), frames.iter().map(|frame| frame.len()).sum());
         effects.all_to_client(client, frames);
         self.slots.drain(..frames.len());
         self.head += frames.len() as u64;
@@ -207,6 +210,7 @@ impl ReplyQueue {
         buffers: &mut BufferPool,
         effects: &mut impl Effects,
     ) {
+        self.window.on_replies(1, reply.len());
         let is_next = position.number == self.head;
         let Some(slot) = self.slot_mut(position) else { return };
         let reply = if matches!(slot.state, ReplyState::Muted(_)) { b"" } else { reply };

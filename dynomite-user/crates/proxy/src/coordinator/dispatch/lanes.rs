@@ -42,6 +42,8 @@ pub(crate) struct Run {
     pub may_push: bool,
     /// The runs of other clients may have the same call.
     pub may_share: bool,
+    /// While it may share: the number of its requests for which `dynomite_log::is_costly` holds.
+    pub costly: usize,
     pub lane: Lane,
 }
 

@@ -78,7 +78,6 @@ impl Coordinator {
         }
         let mut state = client_mut(&mut self.clients, run.client).filter(|state| state.session.id() == run.lane.0);
         if let Some(state) = &mut state {
-            state.logged.window.on_replies(state.logged.outstanding, requests, frames.len());
             state.logged.outstanding -= requests;
             state.logged.is_unapplied |= replies.is_unapplied;
             state.logged.wait.take_if(|_| run.call.wait.is_some());

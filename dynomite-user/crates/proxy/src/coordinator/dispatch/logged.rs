@@ -6,7 +6,6 @@
 
 mod barriers;
 pub(crate) mod deferred_messages;
-mod read_window;
 pub(crate) mod scripts;
 mod transactions;
 mod waits;
@@ -42,7 +41,6 @@ pub(crate) const NOT_FROM_PEERS: &str = "Dynomite: this node has replication: lo
 pub(crate) struct LoggedClient {
     /// Its requests that the writer has not answered.
     pub outstanding: usize,
-    pub window: read_window::ReadWindow,
     pub messages: deferred_messages::GroupState,
     /// The `Coordinator::lanes_of` of those requests.
     lanes: u64,
@@ -94,6 +92,7 @@ fn new_run(client: ClientId, tokens: &TokenSet, level: Level, timeout: Duration,
         timed_from: now,
         is_closed: false,
         may_push: false,
+        costly: 0,
         may_share: false,
         lane: (0, 0),
     }
@@ -184,9 +183,6 @@ impl Coordinator {
         match (is_logged && state.requester == Requester::Client, state.logged.outstanding) {
             (true, 0) if !state.reply_queue.is_empty() => Some(Route::AfterReplies),
             (true, 1..) if state.logged.lanes != self.lanes_of(request) => Some(Route::AfterReplies),
-            (true, count) if command.kind == Kind::Read && !state.logged.window.admits(count) => {
-                Some(Route::AfterReplies)
-            }
             (true, _) => Some(Route::Logged),
             // The leader must have forgotten its scripts before the client's next one.
             (false, 0) => (command.script == ScriptUse::Flush).then_some(Route::EveryNode),
@@ -288,6 +284,7 @@ impl Coordinator {
         };
         let run = self.lanes.run_for((id, tokens.id()), joins, || new_run(client, tokens, level, timeout, now));
         run.may_share = (run.may_share || run.tickets.is_empty()) && may_share(request) && !is_watching && !is_cached;
+        run.costly += usize::from(dynomite_log::is_costly(request));
         run.call.has_flush |= command.has(Flags::WRITES_ALL_KEYS);
         run.frames.extend_from_slice(request.frame);
         run.tickets.push(ticket);
@@ -323,6 +320,7 @@ impl Coordinator {
             run.call.has_writes |= request.command.kind == Kind::Write;
             run.may_push |= request.command.kind == Kind::Write;
             run.may_share &= may_share(request);
+            run.costly += usize::from(dynomite_log::is_costly(request));
             run.call.needs_leader |= dynomite_log::needs_leader(request);
         }
     }

@@ -75,6 +75,10 @@ impl Coordinator {
         let has_both_kinds = way == Way::Datastore || way == Way::Logged && state.has_one_log_level();
         let mut requests = SmallVec::<[(Request<'_>, Option<Token>); REQUESTS_MAX]>::new();
         let (mut groups, mut rest) = (SmallVec::<[(u32, Positions); 8]>::new(), bytes);
+        let (has_window, mut window) = (self.has_windows(), state.reply_queue.window);
+        if state.reply_queue.is_empty() {
+            window.begin_round(self.settings.timeout, now);
+        }
         while requests.len() < REQUESTS_MAX
             && let Some(request) = with_one_key_like(&first, rest, limits)
             && is_simple(request.command)
@@ -82,12 +86,11 @@ impl Coordinator {
             && level.is_none_or(|level| state.levels.of(&request) == level)
             && (way != Way::FirstReplica || request.command.fast)
             && (way != Way::Logged || requests.is_empty() || !self.pops_waited_key(&request))
-            && (way != Way::Logged
-                || request.command.kind == Kind::Write
-                || state.logged.window.admits(state.logged.outstanding + requests.len()))
             && state.session.refusal(&request).is_none()
             && (version == Version::Resp2 || transform_of(&request, &state.session) == transform)
             && let Some((target, token)) = self.target_in_series(way, request.key.unwrap_or_default())
+            && (!has_window
+                || window.try_add(&request, state.reply_queue.len() + requests.len(), self.settings.window_max))
         {
             let at = requests.len() as u8;
             match groups.iter_mut().find(|(known, _)| *known == target) {
@@ -110,6 +113,7 @@ impl Coordinator {
             }
         }
         let state = client_mut(&mut self.clients, client)?;
+        state.reply_queue.window = window;
         state.activity.on_request(last.verb, now);
         let reply_to = ReplyTo::Client(state.reply_queue.take_all(client, requests));
         let expect = if way == Way::Datastore && version == Version::Resp3 { Expect::Resp3 } else { Expect::Resp };

@@ -10,6 +10,7 @@ use smallvec::{SmallVec, smallvec};
 use super::lanes::Run;
 
 const CLIENTS_MAX: usize = 64;
+const COSTLY_MAX: usize = 64;
 /// The writer repeats a call that a relay may have lost only below this size.
 const BYTES_MAX: usize = 16 << 10;
 /// A run loses at most so much of its time limit to another one.
@@ -29,13 +30,14 @@ pub(super) fn may_share(request: &Request<'_>) -> bool {
 pub(crate) struct Group {
     pub runs: SmallVec<[Box<Run>; 1]>,
     pub bytes: usize,
+    costly: usize,
     /// The time that the call has left, in milliseconds.
     timeout: u32,
 }
 
 impl Group {
     pub fn of(run: Box<Run>, timeout: u32) -> Group {
-        Group { bytes: run.frames.len(), runs: smallvec![run], timeout }
+        Group { bytes: run.frames.len(), costly: run.costly, runs: smallvec![run], timeout }
     }
 
     #[inline]
@@ -53,6 +55,7 @@ impl Group {
         };
         self.runs[0].may_share
             && self.runs.len() < CLIENTS_MAX
+            && self.costly + run.costly <= COSTLY_MAX
             && self.bytes + run.frames.len() < BYTES_MAX
             && self.timeout.abs_diff(timeout) < TIMEOUT_MILLIS_STEP
             && kind(&self.runs[0]) == kind(run)
@@ -60,6 +63,7 @@ impl Group {
 
     pub fn add(&mut self, run: Box<Run>, timeout: u32) {
         self.bytes += run.frames.len();
+        self.costly += run.costly;
         self.timeout = self.timeout.min(timeout);
         self.runs.reserve(CLIENTS_MAX - self.runs.len());
         self.runs.push(run);

@@ -4,7 +4,7 @@
 
 use dynomite_base::Moment;
 use dynomite_protocol::resp::transaction::is_message;
-use dynomite_protocol::{Request, Routing};
+use dynomite_protocol::{Request, Routing, Stateful};
 use dynomite_ring::ConsistencyLevel;
 
 use crate::coordinator::clients::reply_queue::ReplyPosition;
@@ -49,7 +49,8 @@ impl ClientState {
         match self.logged.messages {
             GroupState::None => false,
             GroupState::Open if request.command.routing == Routing::Normal => request.command.runs_script(),
-            GroupState::Open => !is_message(request),
+            GroupState::Open if is_message(request) => !self.begun.is_idle(),
+            GroupState::Open => !matches!(request.command.routing, Routing::Stateful(Stateful::Multi | Stateful::Exec)),
             GroupState::Closed => true,
         }
     }

@@ -1,0 +1,135 @@
+//! Limits the part of a client's pipeline that is in progress in the cluster. A request shows neither the size of its reply
+//! nor its time at the datastore, so the limits follow the client's earlier replies.
+//!
+//! A client that reaches a limit waits until it has all its replies. That ends a *round*.
+
+use std::time::Duration;
+
+use dynomite_base::Moment;
+use dynomite_log::is_costly;
+use dynomite_protocol::{Kind, Request, Routing};
+
+/// Both limits begin here, and grow at most by this factor in a step.
+const FIRST_REQUESTS: usize = 64;
+const GROWTH: usize = 8;
+/// The aim for the replies to the requests in progress.
+const REPLY_BYTES: usize = 8 << 20;
+/// The costly requests of a round aim at this part of the time limit.
+const TIMEOUT_DIVISOR: u32 = 16;
+const COSTLY_MIN: usize = 8;
+const COSTLY_MAX: usize = 512;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Window {
+    /// A request that returns data follows at most so many unanswered ones.
+    requests_max: usize,
+    /// The replies since that limit was set, and their size.
+    replies: usize,
+    bytes: usize,
+    costly_max: usize,
+    /// The costly requests of this round, also one that has to wait for the next round.
+    costly: usize,
+    round_began: Moment,
+}
+
+impl Default for Window {
+    fn default() -> Window {
+        Window {
+            requests_max: FIRST_REQUESTS,
+            replies: 0,
+            bytes: 0,
+            costly_max: FIRST_REQUESTS,
+            costly: 0,
+            round_began: Moment(0),
+        }
+    }
+}
+
+/// Returns true for a request whose reply may be long each time that it is repeated.
+fn returns_data(request: &Request<'_>) -> bool {
+    let command = request.command;
+    command.kind == Kind::Read || command.runs_script() || matches!(command.name, "getex" | "gat" | "gats" | "mg")
+}
+
+impl Window {
+    /// The client sends a request while it has all its replies.
+    #[inline]
+    pub fn begin_round(&mut self, timeout: Duration, now: Moment) {
+        if self.costly > self.costly_max {
+            let factor = (timeout / TIMEOUT_DIVISOR).div_duration_f64(now.since(self.round_began)).min(GROWTH as f64);
+            self.costly_max = ((self.costly_max as f64 * factor) as usize).clamp(COSTLY_MIN, COSTLY_MAX);
+        }
+        if self.replies > 0 {
+            self.follow_replies();
+        }
+        self.costly = 0;
+        self.round_began = now;
+    }
+
+    /// Adds a request that follows so many unanswered ones, or returns false. `most` is `Settings::window_max`.
+    #[inline]
+    pub fn try_add(&mut self, request: &Request<'_>, unanswered: usize, most: usize) -> bool {
+        if unanswered == 0 || !matches!(request.command.routing, Routing::Normal | Routing::OwnRack) {
+            return true;
+        }
+        if unanswered >= self.requests_max.min(most) && returns_data(request) {
+            return false;
+        }
+        self.costly += usize::from(is_costly(request));
+        self.costly <= self.costly_max
+    }
+
+    #[inline]
+    pub fn on_replies(&mut self, count: usize, bytes: usize) {
+        self.replies += count;
+        self.bytes += bytes;
+        // A client that never reaches a limit has no rounds.
+        if self.bytes >= REPLY_BYTES {
+            self.follow_replies();
+        }
+    }
+
+    fn follow_replies(&mut self) {
+        let by_size = self.replies.saturating_mul(REPLY_BYTES) / self.bytes.max(1);
+        self.requests_max = by_size.clamp(1, self.requests_max.max(GROWTH * self.replies));
+        self.replies = 0;
+        self.bytes = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dynomite_protocol::resp::encode;
+
+    use super::*;
+    use crate::coordinator::run::request_of;
+
+    /// Plays rounds of an endless pipeline, each with the bytes and the microseconds of one reply. Returns their lengths.
+    fn rounds<const N: usize>(command: &str, most: usize, costs: [(usize, u64); N]) -> [usize; N] {
+        let (mut window, mut frame, mut now) = (Window::default(), Vec::new(), Moment(0));
+        encode::command(&[command, "k"], &mut frame);
+        let request = request_of(&frame).unwrap();
+        costs.map(|(bytes, micros)| {
+            window.begin_round(Duration::from_millis(3200), now);
+            let count = (0..2000).take_while(|unanswered| window.try_add(&request, *unanswered, most)).count();
+            window.on_replies(count, count * bytes);
+            now = now + Duration::from_micros(micros * count as u64);
+            count
+        })
+    }
+
+    #[test]
+    fn long_replies_narrow_the_window_and_the_budget_bounds_it() {
+        let costs = [10, 1 << 20, 20 << 20, 5, 5].map(|bytes| (bytes, 1));
+        assert_eq!(rounds("GET", 1024, costs), [64, 512, 8, 1, 8]);
+        assert_eq!(rounds("GETEX", 25, costs), [25, 25, 8, 1, 8]);
+        assert_eq!(rounds("INCR", 25, [(5, 1)]), [2000]);
+    }
+
+    #[test]
+    fn only_costly_requests_follow_their_time() {
+        let costs = [8000, 8000, 1, 1].map(|micros| (5, micros));
+        assert_eq!(rounds("SORT", 1024, costs), [65, 25, 25, 193]);
+        assert_eq!(rounds("GET", 1024, costs), [64, 512, 1024, 1024]);
+    }
+}
