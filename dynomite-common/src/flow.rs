@@ -68,7 +68,7 @@ pub struct RouteCounters {
     pub routed: Count,
     /// Requests redirected to the datastore.
     pub sent: Count,
-    /// The value of `passed` when a segment came that did not start where the last one ended; valid once `broken` is 1.
+    /// The value of `passed` when a segment was out of sequence and could not be trimmed; valid once `broken` is 1.
     pub broken_at: Count,
     pub broken: Count,
     /// The request that is with the datastore: its `CommandRow::number`, and in the lower half the length of its key.
@@ -76,6 +76,8 @@ pub struct RouteCounters {
     asked: Count,
     /// When it was sent there, on the kernel's monotonic clock in nanoseconds.
     pub asked_at: Count,
+    /// 1 once the program has removed repeated bytes from a segment.
+    pub trimmed: Count,
 }
 
 /// Written by the reply program, under the datastore socket's lock.
@@ -154,9 +156,9 @@ pub struct Slot {
     pub permit: Permit<Count>,
 }
 
-const _: () = assert!(size_of::<Slot>() == 704 && align_of::<Slot>() == 64);
+const _: () = assert!(size_of::<Slot>() == 1344 && align_of::<Slot>() == 64);
 const _: () =
-    assert!(size_of::<RouteCounters>() == 64 && size_of::<ReplyCounters>() == 64 && size_of::<Daemon>() == 64);
+    assert!(size_of::<RouteCounters>() == 128 && size_of::<ReplyCounters>() == 64 && size_of::<Daemon>() == 64);
 
 impl Slot {
     /// Returns true if a program is using it.
@@ -171,8 +173,8 @@ impl Slot {
         let Slot { route, reply, daemon, adopted, local, permit } = self;
         local.reset();
         permit.set(&Permit::default());
-        let RouteCounters { running, passed, routed, sent, broken_at, broken, asked, asked_at } = route;
-        for count in [running, passed, routed, sent, broken_at, broken, asked, asked_at] {
+        let RouteCounters { running, passed, routed, sent, broken_at, broken, asked, asked_at, trimmed } = route;
+        for count in [running, passed, routed, sent, broken_at, broken, asked, asked_at, trimmed] {
             count.set(0);
         }
         let ReplyCounters { running, done, out, relayed, rest, spoiled, cut, waited } = reply;

@@ -28,7 +28,7 @@ const REQUEST_WORDS: usize = REQUEST_BYTES_MAX / 8;
 pub struct Sample {
     /// Its bytes, followed by zeros.
     pub request: [u64; REQUEST_WORDS],
-    /// The client's protocol version.
+    /// The client's protocol version and database. An entry answers only requests with the same number.
     pub version: u64,
     /// The kernel's monotonic clock, in nanoseconds.
     pub at: u64,

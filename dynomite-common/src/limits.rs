@@ -21,7 +21,7 @@ pub const SEND_ROOM_BYTES: u32 = 2 * REPLY_BYTES_MAX as u32 + 16 * 1024;
 /// 128 KB of replies (also counted twice).
 pub const SEND_BUFFER_BYTES: u32 = SEND_ROOM_BYTES + 2 * 128 * 1024;
 
-/// Flows unless `flows_max` says otherwise. A slot is 704 bytes; each flow is one more connection for the datastore.
+/// Flows unless `flows_max` says otherwise. A slot is 1344 bytes; each flow is one more connection for the datastore.
 pub const FLOWS_DEFAULT: u32 = 1024;
 
 /// `flows_max` may not say more: each flow has a local port of its own.

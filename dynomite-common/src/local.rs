@@ -64,7 +64,7 @@ pub struct Local {
     // Written by the daemon.
     /// The cookie of the client's end. 0: the client is not local.
     pub cookie: Count,
-    /// The client's protocol version.
+    /// See `hot::Sample::version`.
     pub version: Count,
     /// 1 while the datastore owes the daemon a confirmation.
     pub is_confirming: Count,

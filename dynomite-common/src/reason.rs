@@ -40,14 +40,15 @@ reasons! {
     NotEligible = 12, "not_eligible", "not a command with one owner and a short reply";
     Arguments = 13, "arguments", "a known command with a wrong number of arguments";
     NotOwner = 14, "not_owner", "another node owns the key";
-    Overlap = 15, "overlap", "a segment did not start where the last one ended; the flow is broken";
+    Overlap = 15, "overlap", "a segment did not start where the last one ended, and could not be trimmed; the flow is broken";
     DatastoreAway = 16, "datastore_away", "the flow's datastore connection is not in the map";
     Unreadable = 17, "unreadable", "the kernel could not read the segment or its socket";
     Empty = 18, "empty", "a segment without bytes";
     Undelivered = 19, "undelivered", "an earlier reply is not completely in the client's socket";
     MemoryShort = 20, "memory_short", "TCP is short of memory: a reply could be cut short";
     Lagging = 21, "lagging", "the datastore has not answered a write that other replicas have confirmed";
-    NotPermitted = 22, "not_permitted", "the daemon must check whether the client's user may send the request";
+    NotPermitted = 22, "not_permitted", "the daemon must check the user's permissions, or the key is read at a quorum level";
+    Trimmed = 23, "trimmed", "a retransmitted segment began with bytes that had arrived before, which were removed";
 
     Replied = 24, "replied", "a reply was completed on its way to the client";
     ReplyPart = 25, "reply_part", "a part of a reply went to the client";

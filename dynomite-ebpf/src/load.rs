@@ -348,3 +348,10 @@ pub fn copy<const N: usize>(from: *const u8, len: u32, to: *mut u8) -> Option<()
     // SAFETY: the helper checks the source, and the verifier the room at the destination.
     (unsafe { generated::bpf_probe_read_kernel(to.cast(), len, from.cast()) } == 0).then_some(())
 }
+
+/// Returns the length of a segment that a helper may have changed.
+#[inline(always)]
+pub fn current_len(ctx: &SkBuffContext) -> u32 {
+    // SAFETY: the context is the kernel's own.
+    unsafe { (&raw const (*ctx.skb.skb).len).read_volatile() }
+}

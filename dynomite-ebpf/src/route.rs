@@ -36,7 +36,7 @@ pub fn route(ctx: SkBuffContext) -> u32 {
         Ok(()) => Reason::Routed,
         Err(reason) => {
             // Count first, then check the flag: the daemon clears the flag first, and then reads the count.
-            slot.route.passed.add(u64::from(len));
+            slot.route.passed.add(u64::from(load::current_len(&ctx)));
             if slot.daemon.polls.get() == 0 {
                 notify(slot, index);
             }
@@ -55,7 +55,7 @@ fn decide(ctx: &SkBuffContext, slot: &Slot, index: u32, len: u32) -> Result<(), 
     if gate.armed == Armed::Off as u64 {
         return Err(Reason::Unarmed);
     }
-    in_sequence(ctx, slot)?;
+    in_sequence(ctx, slot, len)?;
     gate.open()?;
     let config = CONFIG.get(0).ok_or(Reason::Unreadable)?;
     if config.generation.get() & 1 == 1 {
@@ -101,19 +101,41 @@ pub fn flow(cookie: u64) -> Option<(u32, &'static Slot)> {
 }
 
 /// The kernel hands over whole segments, even if the head of one was delivered before (a retransmission that overlaps).
-/// Then what is read above is not what the client wrote: the flow is marked, and nothing of it is ever routed again.
+/// The program removes that head, and passes the rest. If that fails, the daemon would read what the client did not write,
+/// so the flow is marked as broken, and nothing of it is ever routed again.
 #[inline(always)]
-fn in_sequence(ctx: &SkBuffContext, slot: &Slot) -> Result<(), Reason> {
+fn in_sequence(ctx: &SkBuffContext, slot: &Slot, len: u32) -> Result<(), Reason> {
     if slot.route.broken.get() != 0 {
         return Err(Reason::Overlap);
     }
     let seq = load::sequence(ctx).ok_or(Reason::Unreadable)?;
-    if seq != slot.route.next_seq(slot.daemon.base_seq.get()) {
-        slot.route.broken_at.set(slot.route.passed.get());
-        slot.route.broken.set(1);
-        return Err(Reason::Overlap);
+    let repeated = slot.route.next_seq(slot.daemon.base_seq.get()).wrapping_sub(seq);
+    if repeated == 0 {
+        return Ok(());
     }
-    Ok(())
+    if repeated < len && trim_to(ctx, len - repeated) {
+        slot.route.trimmed.set(1);
+        return Err(Reason::Trimmed);
+    }
+    slot.route.broken_at.set(slot.route.passed.get());
+    slot.route.broken.set(1);
+    Err(Reason::Overlap)
+}
+
+/// Removes bytes from the head of the segment until `len` are left. Returns false if it could not remove all of them.
+#[inline(always)]
+fn trim_to(ctx: &SkBuffContext, len: u32) -> bool {
+    /// The most that `bpf_skb_adjust_room` removes in one call.
+    const STEP_BYTES: u32 = 0xfff;
+    /// Enough for a segment of 64 KB.
+    const STEPS_MAX: u32 = 17;
+    for _ in 0..STEPS_MAX {
+        let step = load::current_len(ctx).wrapping_sub(len).min(STEP_BYTES);
+        if step == 0 || ctx.adjust_room(-(step as i32), 0, 0).is_err() {
+            break;
+        }
+    }
+    load::current_len(ctx) == len
 }
 
 /// Returns the `CommandRow::number` of the request in the working memory, if this node's datastore may answer it alone, and the

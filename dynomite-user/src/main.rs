@@ -167,6 +167,12 @@ fn examine(arguments: &CommandLine, path: &Path, seeds: bool) -> (LoadedConfig, 
             Ok(_) => {}
             Err(problem) => problems.push(Problem::of_file(problem)),
         }
+        for name in daemon::kernel::missing_interfaces(&loaded.config) {
+            let text = format!(
+                "directive \"interface\" has '{name}', which this host does not have; `ip link` lists the names"
+            );
+            loaded.warnings.push(Problem { line: loaded.line("kernel"), text });
+        }
         match daemon::descriptors_advice(&loaded.config) {
             Ok(advice) => loaded.warnings.extend(advice.map(Problem::of_file)),
             Err(problem) => problems.push(Problem::of_file(problem)),

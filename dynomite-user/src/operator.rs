@@ -10,7 +10,7 @@ use std::time::Duration;
 use dynomite_base::{HostPort, address};
 use dynomite_user::admin::client::{self, ADMIN_TOKEN, Operator};
 use dynomite_user::admin::status::{self, MemberRow, StatusFormat};
-use dynomite_user::admin::{api, check, rolling, text};
+use dynomite_user::admin::{api, check, kernel_usage, rolling, text};
 use dynomite_user::config::{self, LoadedConfig};
 
 use crate::arguments::CommandLine;
@@ -147,7 +147,11 @@ pub fn admin(arguments: &CommandLine, words: &[String], flags: Flags) -> anyhow:
     if !client::is_understood(&question, &answer) {
         return Ok(fail(REFUSED, &format!("{host}:{port} has no such command: is it C Dynomite?")));
     }
-    let text = if as_json { text::as_json(answer.text()) } else { text::readable(&answer.text()) };
+    let text = match name {
+        _ if as_json => text::as_json(answer.text()),
+        "kernel" => kernel_usage::readable(&answer.text()),
+        _ => text::readable(&answer.text()),
+    };
     out.write_all(text.as_bytes())?;
     if arguments.wait && name == "leave" {
         return Ok(runtime.block_on(members::until_left(flags, target)));

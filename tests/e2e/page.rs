@@ -49,7 +49,8 @@ fn the_page_shows_the_cluster() {
         cluster.members[0].node.get("/v1/hot-keys").contains("onerror")
     });
     let addresses = cluster.members.iter().map(|member| member.node.peer_address().to_string());
-    let texts = ["dc0/rack0", "normal", hot, "large"].map(str::to_owned);
+    let texts =
+        ["dc0/rack0", "normal", hot, "large", "The kernel has served 0 of", "the fast path was off"].map(str::to_owned);
     // A key is listed only while it is hot, and a browser can take long to start.
     std::thread::scope(|scope| {
         let (_checking, ended) = mpsc::channel::<()>();

@@ -14,7 +14,7 @@ use dynomite_tests::{Client, Datastore, Kind, Node, NodeOptions, Random, SetOnDr
 use crate::{Served, count, verdicts};
 
 pub const LOCAL: &str = "kernel: {mode: required, busy_clients_max: 1000000, local_clients: ignore_fionread}";
-const HOT: &str = "hot_keys: {mode: auto, lease: 60000}";
+pub const HOT: &str = "hot_keys: {mode: auto, lease: 60000}";
 const NIL: &[u8] = b"$-1\r\n";
 
 /// Returns a node whose replies skip TCP, or `None` after a message that this kernel cannot do that.

@@ -1,5 +1,6 @@
 //! A segment with bytes that the node has already received and new ones, as in some retransmissions. The kernel passes
-//! on the whole segment. The connection must be reset, and nothing from the overlap on may be executed.
+//! on the whole segment. The program must remove the repeated bytes. If it cannot, the connection must be reset, and
+//! nothing from the overlap on may be executed.
 //!
 //! The client is an ordinary connection. Only the one segment is forged on a raw socket. This socket also records the
 //! traffic, because the client's own TCP drops replies to bytes that it never sent.
@@ -99,6 +100,15 @@ impl Wire {
 
     /// Sends `bytes` as the client, starting `back` bytes before its next sequence number.
     fn forge(&self, back: i32, bytes: &str) {
+        self.forge_with(PSH_ACK, back, bytes);
+    }
+
+    /// Sends `VICTIM` in the place of bytes that have arrived. Only the FIN is new, so the program does not trim the segment.
+    fn forge_untrimmable(&self) {
+        self.forge_with(PSH_ACK | FIN, VICTIM.len() as i32, VICTIM);
+    }
+
+    fn forge_with(&self, flags: u8, back: i32, bytes: &str) {
         let sequence = self.next.wrapping_sub(back.cast_unsigned());
         let mut packet = vec![0; IP_BYTES + TCP_BYTES];
         packet[0] = 0x45;
@@ -112,7 +122,7 @@ impl Wire {
         tcp[4..8].copy_from_slice(&sequence.to_be_bytes());
         tcp[8..12].copy_from_slice(&self.acknowledged.to_be_bytes());
         tcp[12] = (TCP_BYTES as u8 / 4) << 4;
-        tcp[13] = PSH_ACK;
+        tcp[13] = flags;
         tcp[14..16].copy_from_slice(&512_u16.to_be_bytes());
         packet.extend_from_slice(bytes.as_bytes());
         let sum = checksum(*self.client.ip(), *self.node.ip(), &packet[IP_BYTES..]);
@@ -152,6 +162,7 @@ struct Scene {
 /// A request whose reply has a known length, sent until the kernel serves the client.
 const MISS: &str = "get nothing\r\n";
 const GET: &str = "*2\r\n$3\r\nGET\r\n$7\r\nnothing\r\n";
+const INCR: &str = "*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n";
 /// A command in the forged bytes that must never be executed.
 const VICTIM: &str = "*3\r\n$3\r\nSET\r\n$6\r\nvictim\r\n$1\r\n1\r\n";
 
@@ -198,6 +209,31 @@ impl Scene {
         self.holds("upload", false);
     }
 
+    /// Expects these replies to a forged segment whose new bytes are `new`, and a connection that still works afterwards,
+    /// in the kernel and after its release.
+    fn expect_trimmed(&mut self, new: &str, replies: &str) {
+        until("the segment is trimmed", || verdicts(&self.node, "trimmed") == 1);
+        // The client's TCP accepts the replies once it has sent these bytes, too. The node's TCP drops them.
+        self.client.send(new.as_bytes());
+        assert_eq!(String::from_utf8_lossy(&self.client.bytes(replies.len())), replies);
+        let (ask, answer) = if self.datastore.kind == Kind::Redis { (GET, "$-1\r\n") } else { (MISS, "END\r\n") };
+        let mut read = || {
+            self.client.send(ask.as_bytes());
+            assert_eq!(self.client.bytes(answer.len()), answer.as_bytes());
+        };
+        let routed = verdicts(&self.node, "routed");
+        until("the kernel serves the client again", || {
+            read();
+            verdicts(&self.node, "routed") > routed
+        });
+        self.node.get("/kernel/off");
+        until("the client is released", || {
+            read();
+            count(&self.node, "flows_now") == 0
+        });
+        read();
+    }
+
     fn holds(&self, key: &str, expected: bool) {
         let mut direct = self.datastore.client();
         let is_there = match self.datastore.kind {
@@ -229,7 +265,7 @@ fn forged_segments_in_sequence_are_the_clients() {
 fn an_overlap_when_nothing_is_outstanding() {
     let _alone = crate::alone();
     let Some(scene) = Scene::new(Kind::Redis) else { return };
-    scene.wire.forge(9, &format!("{}{VICTIM}", end_of(GET, 9)));
+    scene.wire.forge_untrimmable();
     scene.expect_reset_after("");
 }
 
@@ -240,7 +276,7 @@ fn an_overlap_in_the_middle_of_an_upload() {
     let value = "v".repeat(1000);
     let begin = format!("*3\r\n$3\r\nSET\r\n$6\r\nupload\r\n$1000\r\n{}", &value[..400]);
     scene.passes(&begin, "incomplete");
-    scene.wire.forge(100, &format!("{}\r\n{VICTIM}", &value[300..]));
+    scene.wire.forge_untrimmable();
     scene.expect_reset_after("");
 }
 
@@ -251,7 +287,7 @@ fn an_overlap_while_the_daemon_owes_answers() {
     scene.datastore.pause();
     let two = "*3\r\n$3\r\nSET\r\n$5\r\nfirst\r\n$1\r\n1\r\n*2\r\n$4\r\nMGET\r\n$5\r\nfirst\r\n";
     scene.passes(two, "several");
-    scene.wire.forge(4, &format!("{}{VICTIM}", end_of(two, 4)));
+    scene.wire.forge_untrimmable();
     until("it has come", || verdicts(&scene.node, "overlap") > 0);
     scene.datastore.resume();
     scene.expect_reset_after("+OK\r\n*1\r\n$1\r\n1\r\n");
@@ -263,27 +299,61 @@ fn an_overlap_while_the_datastore_owes_an_answer() {
     let Some(mut scene) = Scene::new(Kind::Redis) else { return };
     scene.datastore.pause();
     scene.passes(GET, "routed");
-    scene.wire.forge(4, &format!("{}{VICTIM}", end_of(GET, 4)));
+    scene.wire.forge_untrimmable();
     until("it has come", || verdicts(&scene.node, "overlap") > 0);
     scene.datastore.resume();
     scene.expect_reset_after("$-1\r\n");
 }
 
 #[test]
-fn an_overlap_of_segments_that_came_out_of_order() {
+fn a_repeated_request_is_trimmed_and_executed_once() {
     let _alone = crate::alone();
-    let Some(scene) = Scene::new(Kind::Redis) else { return };
-    scene.wire.forge(-10, &VICTIM[10..]);
-    scene.wire.forge(0, &VICTIM[..25]);
-    scene.expect_reset_after("");
+    let Some(mut scene) = Scene::new(Kind::Redis) else { return };
+    scene.passes(INCR, "routed");
+    assert_eq!(scene.client.line(), ":1");
+    scene.wire.forge(INCR.len() as i32, &INCR.repeat(2));
+    scene.expect_trimmed(INCR, ":2\r\n");
 }
 
 #[test]
-fn an_overlap_in_an_upload_to_memcached() {
+fn a_trimmed_request_waits_for_earlier_replies() {
     let _alone = crate::alone();
-    let Some(mut scene) = Scene::new(Kind::Memcached) else { return };
-    let value = "v".repeat(1000);
-    scene.passes(&format!("set upload 0 0 1000\r\n{}", &value[..400]), "unsure");
-    scene.wire.forge(100, &format!("{}\r\nset victim 0 0 1\r\n1\r\n", &value[300..]));
-    scene.expect_reset_after("");
+    for (earlier, reason, replies) in [(1, "routed", ":1\r\n:2\r\n"), (2, "several", ":1\r\n:2\r\n:3\r\n")] {
+        let Some(mut scene) = Scene::new(Kind::Redis) else { return };
+        scene.datastore.pause();
+        scene.passes(&INCR.repeat(earlier), reason);
+        scene.wire.forge(4, &format!("{}{INCR}", end_of(INCR, 4)));
+        until("it has come", || verdicts(&scene.node, "trimmed") > 0);
+        scene.datastore.resume();
+        scene.expect_trimmed(INCR, replies);
+    }
+}
+
+#[test]
+fn segments_that_came_out_of_order_are_trimmed() {
+    let _alone = crate::alone();
+    let Some(mut scene) = Scene::new(Kind::Redis) else { return };
+    scene.wire.forge(-10, &INCR[10..]);
+    scene.wire.forge(0, &INCR[..15]);
+    scene.expect_trimmed(INCR, ":1\r\n");
+}
+
+#[test]
+fn a_trimmed_upload_is_intact() {
+    let _alone = crate::alone();
+    let value = (10_000..14_000).map(|number: u32| number.to_string()).collect::<String>();
+    for (kind, head, reason, reply) in [
+        (Kind::Redis, "*3\r\n$3\r\nSET\r\n$6\r\nupload\r\n$20000\r\n", "incomplete", "+OK\r\n"),
+        (Kind::Memcached, "set upload 0 0 20000\r\n", "unsure", "STORED\r\n"),
+    ] {
+        let Some(mut scene) = Scene::new(kind) else { return };
+        scene.passes(&format!("{head}{}", &value[..15_000]), reason);
+        // The program needs several steps for so many bytes.
+        scene.wire.forge(14_000, &format!("{}\r\n", &value[1000..]));
+        scene.expect_trimmed(&format!("{}\r\n", &value[15_000..]), reply);
+        let mut direct = scene.datastore.client();
+        direct.send(b"get upload\r\n");
+        direct.line();
+        assert_eq!(direct.line(), value);
+    }
 }

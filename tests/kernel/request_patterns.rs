@@ -98,6 +98,23 @@ fn an_occasional_ping_does_not_release_a_client() {
     assert_eq!(count(&node, "flows_released"), released);
 }
 
+#[test]
+fn a_part_of_a_value_is_never_taken_for_a_request() {
+    let _alone = crate::alone();
+    let Some((_datastore, node)) = node(&[]) else { return };
+    let mut client = adopted(&node);
+    let value = request(["INCR", "victim"]);
+    let upload = request([&b"SET"[..], b"key", &value]);
+    for part in [&upload[..upload.len() - value.len() - 2], &value, b"\r\n"] {
+        let read = node.stat("client_bytes_in");
+        client.send(part);
+        until("the part has arrived", || node.stat("client_bytes_in") > read);
+    }
+    assert_eq!(client.reply(), Value::ok());
+    assert_eq!([client.ask("GET key"), client.ask("GET victim")], [Value::Bulk(value), Value::Null]);
+    assert_eq!(count(&node, "flows_released"), 0);
+}
+
 /// The kernel wakes processes that poll a socket for readable bytes even if its program redirects these bytes.
 #[test]
 fn the_daemon_sleeps_while_the_kernel_answers() {

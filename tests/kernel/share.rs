@@ -25,6 +25,24 @@ fn pipeline(client: &mut Client, number: usize) {
     }
 }
 
+/// Sends a transaction in one piece, as `pipeline()` of redis-py does.
+fn transaction(client: &mut Client, number: usize) {
+    if number.is_multiple_of(100) {
+        client.send(&["MULTI", "INCR app:n", "EXPIRE app:n 60", "EXEC"].map(words).concat());
+        assert_eq!([(); 3].map(|()| client.line()), ["+OK", "+QUEUED", "+QUEUED"]);
+        assert!(matches!(client.reply(), Value::Array(replies) if replies.len() == 2));
+    }
+}
+
+fn stepwise_transaction(client: &mut Client, number: usize) {
+    if number.is_multiple_of(100) {
+        for (line, reply) in [("WATCH app:none", "OK"), ("MULTI", "OK"), ("GET app:none", "QUEUED")] {
+            assert_eq!(client.ask(line).text(), reply);
+        }
+        assert_eq!(client.ask("EXEC"), Value::Array(vec![Value::Null]));
+    }
+}
+
 fn check(shape: Shape, rows: &[(&str, &str, Other)]) {
     let (_alone, users) = (crate::alone(), tempfile::NamedTempFile::new().expect("a file"));
     fs::write(&users, USERS).expect("written");
@@ -87,4 +105,21 @@ fn the_kernel_serves_a_prefix_at_dc_one_and_no_other_key() {
         ("a user with ~app:*", "app", |_, _| {}),
     ];
     check(lines.into_iter().fold(Shape::log(1, 2, 1), Shape::line), &rows);
+}
+
+#[test]
+fn transactions_and_uploads_leave_a_flow_in_place() {
+    let rows: [(&str, &str, Other); 3] = [
+        ("transactions", "default", transaction),
+        ("transactions, one request at a time", "default", stepwise_transaction),
+        ("writes of 50 KB", "default", |client, number| write(client, number, 50_000)),
+    ];
+    check(Shape::log(1, 2, 1).line("write_consistency: dc_quorum"), &rows);
+}
+
+#[test]
+fn the_kernel_serves_all_keys_but_those_of_a_prefix_at_a_quorum_level() {
+    let lock: Other = |client, _| assert_eq!(client.ask("GET app:lock:1"), Value::Null);
+    let rows = [("quorum reads", "default", lock), ("a user with ~app:*", "app", lock)];
+    check(Shape::log(1, 2, 1).line("read_consistency_by_prefix: ['app:lock:=dc_quorum']"), &rows);
 }

@@ -39,6 +39,8 @@ documents! {
         awaits_clients: bool,
         sentinel_names: String,
         credentials: Credentials,
+        /// The names in `kernel.interface` that the host does not have.
+        missing_interfaces: Vec<String>,
     }
     struct Credentials {
         /// How many passwords of `requirepass_file` the node and its datastore accept. There are two during a rotation.
@@ -101,7 +103,17 @@ documents! {
     struct Overview {
         at: u64, node: OverviewNode, counters: Counters, gauges: Gauges, latency: Latency,
         peers: Vec<OverviewPeer>, ring: Vec<OverviewMember>, hot_keys: Vec<HotKey>, slow_log: Vec<SlowRequest>,
+        fast_path: Option<KernelUsage>,
     }
+    /// The requests of clients since the node's start. `/v1/kernel` has it as `usage`.
+    struct KernelUsage {
+        why_off: Option<String>, requests: u64, by_kernel: u64,
+        /// The most frequent reason is the first.
+        by_daemon: Vec<DaemonRequests>,
+        /// A sentence for each interface of the guard, or one that says why the guard is off.
+        guard: Vec<String>,
+    }
+    struct DaemonRequests { reason: String, requests: u64, explanation: String }
     struct OverviewNode {
         host: String, datacenter: String, rack: String, version: String,
         state: String, not_ready: Vec<String>, datastore_up: Option<bool>, uptime_seconds: u64,

@@ -160,6 +160,10 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
         let names = report.server.datastore_denies.join(", ");
         found.warning(address, format!("its datastore denies {names}"), "allow them in the datastore's ACL");
     }
+    for name in &report.server.missing_interfaces {
+        let finding = format!("its host has no interface {name}, so the guard inspects nothing there");
+        found.warning(address, finding, "correct kernel.interface and restart the node; `ip link` lists the names");
+    }
     if let (count @ 1.., prefixes) = &figures.foreign_script_keys {
         let option = match prefixes.as_str() {
             "" => String::new(),

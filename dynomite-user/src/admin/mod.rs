@@ -15,6 +15,7 @@ mod console;
 pub mod dashboard;
 pub mod decommission;
 mod http;
+pub mod kernel_usage;
 pub mod memory;
 mod monitoring;
 mod process;
@@ -52,6 +53,9 @@ pub use visitor::Names;
 pub trait KernelSwitch: Send + Sync {
     /// Returns a JSON document about the state of each part.
     fn describe(&self) -> String;
+    fn usage(&self) -> api::KernelUsage;
+    /// Returns the names in `kernel.interface` that the host does not have.
+    fn missing_interfaces(&self) -> Vec<String>;
     /// Switches the fast path on or off at run time. The error gives the reason if that is impossible.
     fn switch(&self, on: bool) -> Result<(), String>;
 }

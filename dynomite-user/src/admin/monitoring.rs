@@ -185,6 +185,7 @@ pub fn overview(admin: &Admin, request: &HttpRequest) -> Handled {
         ring: admin.ring.as_ref().map_or_else(Vec::new, |ring| nodes(admin, &ring.topology())),
         hot_keys: keys(admin, SHOWN_MAX),
         slow_log: requests(admin, &SlowLogKind::ALL, SHOWN_MAX),
+        fast_path: admin.kernel.as_ref().map(|kernel| kernel.usage()),
     };
     let dashboard = Dashboard::of(admin, &overview.ring);
     compressed(HttpReply::json(&OverviewReply { overview, dashboard }), request)

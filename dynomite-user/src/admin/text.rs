@@ -77,7 +77,7 @@ fn table(rows: &[Value]) -> String {
 }
 
 /// Clients choose the names of keys: nothing of them may control the terminal.
-fn printable(text: &str) -> String {
+pub(super) fn printable(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {
         match character.is_control() {

@@ -56,6 +56,7 @@ pub fn server(admin: &Admin, _: &HttpRequest) -> Handled {
         datastore_slow_seconds: admin.vitals.recent_slow_seconds(),
         awaits_clients: admin.control.node.awaits_clients(),
         sentinel_names: sentinel_names(admin),
+        missing_interfaces: admin.kernel.iter().flat_map(|kernel| kernel.missing_interfaces()).collect(),
         credentials: admin.service.as_ref().map(|service| service.credentials()).unwrap_or_default(),
     })
 }

@@ -269,6 +269,30 @@ impl GuardMonitor {
         })
     }
 
+    /// Returns a sentence for each interface, with its packets.
+    pub fn summary(&self) -> Vec<String> {
+        let counts = match &self.guard {
+            Ok(guard) => guard.counts(),
+            Err(off) => return vec![format!("The guard is off: {off}.")],
+        };
+        let (action, fate) = match self.wanted_mode {
+            GuardMode::Observe => ("observes", "unwanted"),
+            GuardMode::Enforce => ("filters", "dropped"),
+        };
+        let sentence = |Interface { name, attached }: &Interface| {
+            let own = || counts.iter().filter(|count| count.interface == *name);
+            let all: u64 = own().map(|count| count.tally.times).sum();
+            let rejected: u64 = own().filter(|count| count.ruling.rejects()).map(|count| count.tally.times).sum();
+            match attached {
+                Ok(mode) => {
+                    format!("The guard {action} {name} ({} XDP): {all} packets, {rejected} {fate}.", mode.name())
+                }
+                Err(error) => format!("The guard is not at {name}: {error}."),
+            }
+        };
+        self.interfaces().iter().map(sentence).collect()
+    }
+
     /// Adds the guard's part to the kernel section of the stats.
     pub fn show(&self, section: &mut Section) {
         let interfaces = self.interfaces();

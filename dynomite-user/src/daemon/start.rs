@@ -123,7 +123,7 @@ pub fn create_components(
         topology: Arc::new(topology.clone()),
         resolver: resolver.clone(),
         clock,
-        stats: registry.kernel(),
+        registry: registry.clone(),
         embedded: options.embedded_datastore,
         shared: workers * config.datastore_connections.max(1),
         guard_links: takeover.as_mut().map(Takeover::take_guard_links),

@@ -3,9 +3,8 @@
 use dynomite_base::Address;
 use dynomite_fastpath::{Corked, push};
 use dynomite_log::call::Submission;
-use dynomite_protocol::Command;
 use dynomite_proxy::connection::buffer::Pool;
-use dynomite_proxy::connection::worker::Host;
+use dynomite_proxy::connection::worker::{HandledRead, Host};
 use mio::Registry;
 
 use super::{Client, ClientAdoption, EventLoop, Listeners, PendingConfirmation, Worker, WorkerFastPath};
@@ -14,6 +13,7 @@ use crate::event_loop::adoption::Adopt as _;
 use crate::event_loop::adoption::actions::FlowActions as _;
 use crate::event_loop::adoption::checks::FlowChecks as _;
 use crate::event_loop::adoption::local::LocalRoute as _;
+use crate::event_loop::adoption::reads::ClientReads as _;
 use crate::log_writer;
 use crate::net::relay;
 use crate::net::stream::Stream;
@@ -57,15 +57,8 @@ impl Host for EventLoop {
         worker.serve_adopted(index);
     }
 
-    fn note_read(
-        worker: &mut Worker,
-        index: usize,
-        requests: usize,
-        last: Option<&'static Command>,
-        is_whole: bool,
-        bytes: usize,
-    ) {
-        worker.note_read(index, requests, last, is_whole, bytes);
+    fn note_read(worker: &mut Worker, index: usize, read: &HandledRead<'_>) {
+        worker.note_read(index, read);
     }
 
     fn output_must_wait(worker: &mut Worker, index: usize) -> bool {

@@ -1,6 +1,7 @@
 //! Draws the newest sample. Suits a terminal of 80×24 and every larger one.
 //! Owns: layout, colours, and which part of a long list is seen. Knows nothing of: sockets, keys.
 
+mod fast_path;
 mod health;
 mod peers;
 
@@ -55,6 +56,8 @@ const RECENT_SECONDS: f64 = 10.0;
 const WIDE: u16 = 120;
 /// From here on the chart has a line more.
 const TALL: u16 = 30;
+/// The charts, the figures and the lists need this many lines.
+const BODY_LINES: usize = 21;
 
 impl History {
     pub fn add(&mut self, (sample, dashboard): Look) {
@@ -150,11 +153,14 @@ struct Columns {
 
 pub fn draw(frame: &mut Frame, history: &mut History) {
     let verdict = health::lines(history, frame.area());
-    let [check, head, charts, figures, lists, foot] = Layout::vertical([
+    let mut usage = fast_path::lines(history, frame.area().width);
+    usage.truncate(usize::from(frame.area().height).saturating_sub(BODY_LINES + verdict.len()));
+    let [check, head, charts, figures, kernel, lists, foot] = Layout::vertical([
         Constraint::Length(verdict.len() as u16),
         Constraint::Length(1),
         Constraint::Length(if frame.area().height >= TALL { 7 } else { 6 }),
         Constraint::Length(1),
+        Constraint::Length(usage.len() as u16),
         Constraint::Min(4),
         Constraint::Length(1),
     ])
@@ -165,6 +171,7 @@ pub fn draw(frame: &mut Frame, history: &mut History) {
     requests(frame, left, history);
     latencies(frame, right, history);
     totals(frame, figures, history);
+    frame.render_widget(Paragraph::new(usage), kernel);
     // The peers get the whole width, so that their addresses fit.
     let listed = (history.now.peers.len() as u16 + 3).clamp(4, (lists.height / 2).max(4));
     let [top, rest] = Layout::vertical([Constraint::Length(listed), Constraint::Fill(1)]).areas(lists);

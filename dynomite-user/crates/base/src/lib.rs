@@ -16,7 +16,7 @@ mod value_error;
 pub use address::{Address, ConfiguredAddress, HostPort};
 pub use lock::lock;
 pub use moment::{Clock, Moment, epoch_micros, epoch_millis};
-pub use stats::{Histogram, MissedWrite, PeerStat, PeerStats, Registry, Stage, StageTimes, Stat, Stats};
+pub use stats::{DaemonReason, Histogram, MissedWrite, PeerStat, PeerStats, Registry, Stage, StageTimes, Stat, Stats};
 pub use value_error::ValueError;
 
 /// Returns the bytes as lowercase hexadecimal digits.

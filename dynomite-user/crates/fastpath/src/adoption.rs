@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 
-use super::ProtocolVersion;
+use super::FlowSession;
 use super::adoption_policy::{AdoptionPolicy, ReadKind};
 use super::busy::Concurrency;
 use super::counts::Reset;
@@ -39,7 +39,7 @@ enum AdoptionPhase {
     Leaving,
     /// Adopted. The client will send no more, and is closed when everything is answered.
     Ended,
-    /// Adopted. A segment overlapped another. The connection is reset when all requests before the overlap are
+    /// Adopted. A segment overlapped another, and could not be trimmed. The connection is reset when all requests before the overlap are
     /// answered.
     Overlapped,
 }
@@ -61,11 +61,12 @@ pub struct Adoption {
     policy: AdoptionPolicy,
     phase: AdoptionPhase,
     relay: RelayState,
-    /// The protocol version of the flow's datastore connection.
-    version: ProtocolVersion,
+    /// The session of the flow's datastore connection.
+    session: FlowSession,
     /// The time of the last progress in the flow.
     moved_at: Moment,
     seen: Marks,
+    was_refused: bool,
 }
 
 /// Counters of the flow at the last check.
@@ -86,10 +87,11 @@ struct Marks {
 #[derive(Clone, Copy, Debug)]
 pub struct AdoptionContext {
     pub now: Moment,
-    /// The protocol version in which the kernel may answer this client. `None`: not at all.
-    pub version: Option<ProtocolVersion>,
+    /// The session in which the kernel may answer this client. `None`: not at all.
+    pub session: Option<FlowSession>,
     pub crowd: Concurrency,
-    /// A request that this client sent through the daemon is not answered by the datastore yet.
+    /// A request that this client sent through the daemon is not answered by the datastore yet, or belongs to an open
+    /// transaction.
     pub is_behind: bool,
 }
 
@@ -230,9 +232,14 @@ impl Adoption {
         )
     }
 
-    /// Returns the protocol version of the flow.
-    pub fn version(&self) -> ProtocolVersion {
-        self.version
+    /// Returns the session of the flow.
+    pub fn session(&self) -> FlowSession {
+        self.session
+    }
+
+    /// Returns true if the last attempt to give the client a flow has failed.
+    pub fn was_refused(&self) -> bool {
+        self.was_refused
     }
 
     /// Returns true if there is a flow.
@@ -287,11 +294,12 @@ impl Adoption {
             AdoptionEvent::Decoded { seen, sent } => self.on_decoded(seen, sent, context),
             AdoptionEvent::Dialled => {
                 self.phase = AdoptionPhase::Dialing;
-                self.version = context.version.unwrap_or_default();
+                self.was_refused = false;
+                self.session = context.session.unwrap_or_default();
                 self.moved_at = context.now;
                 Action::Nothing
             }
-            AdoptionEvent::Refused => self.end(context),
+            AdoptionEvent::Refused => self.refuse(context),
             AdoptionEvent::Greeted => {
                 if self.phase == AdoptionPhase::Dialing {
                     self.phase = AdoptionPhase::Greeted { refused: 0 };
@@ -300,7 +308,7 @@ impl Adoption {
             }
             AdoptionEvent::Lost => match self.phase {
                 AdoptionPhase::Daemon => Action::Nothing,
-                AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } => self.end(context),
+                AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } => self.refuse(context),
                 _ => Action::GiveUp(GiveUp::Lost),
             },
             AdoptionEvent::Replying { has_reply } => self.on_reply(has_reply, context),
@@ -366,13 +374,13 @@ impl Adoption {
         }
         match self.phase {
             AdoptionPhase::Daemon
-                if context.version.is_some()
+                if context.session.is_some()
                     && context.crowd == Concurrency::Few
                     && self.policy.may_adopt(context.now) =>
             {
                 Action::Dial
             }
-            AdoptionPhase::Routing if context.version != Some(self.version) || self.policy.should_release() => {
+            AdoptionPhase::Routing if context.session != Some(self.session) || self.policy.should_release() => {
                 self.leave()
             }
             _ => Action::Nothing,
@@ -383,14 +391,14 @@ impl Adoption {
         match self.phase {
             _ if self.relay != RelayState::None => Action::Nothing,
             AdoptionPhase::Greeted { .. } if has_reply => {
-                let fits = context.version == Some(self.version) && self.policy.may_adopt(context.now);
+                let fits = context.session == Some(self.session) && self.policy.may_adopt(context.now);
                 match context.crowd {
                     Concurrency::Few if fits => Action::Adopt,
                     Concurrency::Several | Concurrency::Many if fits => Action::Nothing,
                     _ => self.end(context),
                 }
             }
-            AdoptionPhase::Routing if context.version != Some(self.version) => self.leave(),
+            AdoptionPhase::Routing if context.session != Some(self.session) => self.leave(),
             // A write that another replica has confirmed may not have reached this node's datastore yet; a request from
             // the kernel would overtake it.
             AdoptionPhase::Routing if context.crowd < Concurrency::Many && !context.is_behind => Action::Open,
@@ -442,7 +450,7 @@ impl Adoption {
         let is_unanswered = self.relay == RelayState::None && look.view.rest == 0 && !look.is_write;
         match self.phase {
             AdoptionPhase::Daemon => Action::Nothing,
-            AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } if is_late || context.version.is_none() => {
+            AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } if is_late || context.session.is_none() => {
                 self.end(context)
             }
             AdoptionPhase::Dialing | AdoptionPhase::Greeted { .. } => Action::Nothing,
@@ -458,7 +466,7 @@ impl Adoption {
             _ if self.relay != RelayState::None => Action::Nothing,
             // The wait for a client that does not read its replies is limited.
             AdoptionPhase::Overlapped => Action::Reset { why: Reset::Overlap, when_delivered: !is_late },
-            AdoptionPhase::Routing if context.version != Some(self.version) || still > IDLE => self.leave(),
+            AdoptionPhase::Routing if context.session != Some(self.session) || still > IDLE => self.leave(),
             AdoptionPhase::Routing if context.crowd == Concurrency::ManyForLong => self.leave(),
             // Unread data is handled first: the socket stays in the map while it has data.
             AdoptionPhase::Leaving if still > SILENCE && !look.has_unread => Action::Release,
@@ -480,6 +488,11 @@ impl Adoption {
         }
         self.phase = AdoptionPhase::Leaving;
         Action::Shut
+    }
+
+    fn refuse(&mut self, context: &AdoptionContext) -> Action {
+        self.was_refused = true;
+        self.end(context)
     }
 
     /// The flow has ended.

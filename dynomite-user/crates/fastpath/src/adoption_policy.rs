@@ -14,12 +14,11 @@ use dynomite_base::Moment;
 pub enum ReadKind {
     /// One complete small request that the kernel could have answered, with no unanswered request before it.
     Routable,
-    /// One complete request that only the daemon can answer.
+    /// One request that only the daemon can answer, or a part of one.
     Other,
     /// Several complete requests.
     Pipeline,
-    /// A request that changes the state of the connection, or more bytes than one TCP segment has. A retransmission of several
-    /// segments may overlap delivered bytes, which resets the connection of an adopted client.
+    /// A request that changes the state of the connection for long, or a large upload.
     Unfit,
 }
 

@@ -163,7 +163,7 @@ pub enum Released {
 }
 
 impl Flow {
-    /// Connects to the datastore for one client. `greetings` are sent first (AUTH, HELLO), and each has one reply.
+    /// Connects to the datastore for one client. `greetings` are sent first (AUTH, SELECT, HELLO), and each has one reply.
     pub(super) fn dial(path: &Arc<FastPath>, slot: u32, greetings: &[&[u8]]) -> Result<Flow, AdoptError> {
         let (socket, port, datastore) = path.bound().map_err(AdoptError::Dial)?;
         if path.descriptors.are_few(DescriptorLimit::taken(&socket)) {
@@ -362,6 +362,10 @@ impl Flow {
     /// Returns what may be done with the data read from the client. Call it before using the data.
     pub fn turn(&mut self, client: BorrowedFd<'_>) -> Turn {
         let view = self.view();
+        // A kernel that counts the trimmed bytes of a segment as read would skip as many of the next ones.
+        if self.slot_state().route.trimmed.get() != 0 && sys::has_read_too_far(client) {
+            return Turn::Reset;
+        }
         let FlowStage::Adopted(adopted) = &mut self.stage else { return Turn::Act };
         if adopted.turns.quiet(&view) && !view.spoiled {
             match adopted.delivery(&view, client) {
@@ -643,6 +647,6 @@ impl AsRawFd for Flow {
     }
 }
 
-/// The protocol version of a client, as a number chosen by the caller. The datastore connection of a flow has one
-/// version.
-pub type ProtocolVersion = u8;
+/// The protocol version and the database of a client, as a number chosen by the caller. The datastore connection of a
+/// flow keeps those with which it was dialled.
+pub type FlowSession = u16;

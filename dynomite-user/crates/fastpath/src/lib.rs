@@ -65,7 +65,7 @@ pub use cork::{Corked, push};
 pub use counts::{KernelCounts, Reset};
 pub use descriptors::DescriptorLimit;
 pub use events::PendingSlots;
-pub use flow::{Flow, FlowProgress, LocalUse, Owed, ProtocolVersion, Released};
+pub use flow::{Flow, FlowProgress, FlowSession, LocalUse, Owed, Released};
 pub use handle::FastPathHandle;
 use load::{Constants, LoadedPrograms};
 pub use local::{ClientEnd, LocalSettings};
@@ -220,7 +220,7 @@ impl FastPath {
         self.loaded.config()[0].lagging.add(if is_lagging { 1 } else { u64::MAX });
     }
 
-    /// The users have changed, so the daemon must judge the next request of each flow.
+    /// The users or the topology have changed, so the daemon must judge the next request of each flow.
     pub fn withdraw_permits(&self) {
         let used = self.loaded.slots.iter().filter(|slot| slot.daemon.armed.get() != Armed::Off as u64);
         used.for_each(|slot| slot.permit.withdraw());

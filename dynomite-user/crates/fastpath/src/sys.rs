@@ -132,6 +132,13 @@ pub fn unsent(socket: BorrowedFd<'_>) -> io::Result<u64> {
     Ok(bytes as u64)
 }
 
+/// Returns true if TCP counts more bytes as read than it has received.
+pub fn has_read_too_far(socket: BorrowedFd<'_>) -> bool {
+    let mut unread: libc::c_int = 0;
+    // SAFETY: it writes one int.
+    check(unsafe { libc::ioctl(socket.as_raw_fd(), libc::FIONREAD, &raw mut unread) }).is_ok() && unread < 0
+}
+
 /// TCP's counters for a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Traffic {

@@ -22,6 +22,8 @@
  * @property {{ key: string, requests_per_second: number, writes_per_second: number, share: number }[]} hot_keys
  * @property {{ age_seconds: number, duration_seconds: number, request_bytes: number, reply_bytes: number, command: string,
  *   key: string, client: string, stages: ?string }[]} slow_log
+ * @property {?{ why_off: ?string, requests: number, by_kernel: number, guard: string[],
+ *   by_daemon: { reason: string, requests: number, explanation: string }[] }} fast_path
  * @property {?Health} health
  * @property {{ age_seconds: number, level: string, message: string }[]} events
  * @property {Record<"age_seconds" | "requests" | "kernel" | "errors" | "missed_writes", number[]>
@@ -254,6 +256,21 @@ function showLoad({ at, history, gauges, counters }) {
   ], micros);
 }
 
+/** @param {Overview} now */
+function showFastPath({ at, fast_path: usage }) {
+  if (!usage) return;
+  const state = usage.why_off ? `off: ${usage.why_off}` : "on";
+  get("kernel").textContent = `The fast path is ${state}. The kernel has served ${digits(usage.by_kernel, 0)} of ${digits(usage.requests, 0)} requests since the start.`;
+  const before = documents.at(-2);
+  table(get("reasons"), ["#By the daemon", "#Now", "Reason", "Explanation"], usage.by_daemon.map(({ reason, requests, explanation }) => {
+    const earlier = before?.fast_path?.by_daemon.find(row => row.reason === reason)?.requests ?? 0;
+    const perSecond = before && at > before.at ? Math.max(0, requests - earlier) * 1e6 / (at - before.at) : null;
+    const parts = explanation.split("`").map((text, index) => index % 2 ? make("code", {}, text) : text);
+    return [digits(requests, 0), orNone(perSecond, rate), reason, make("span", {}, ...parts)];
+  }), "The daemon has served no request.");
+  get("guard").textContent = usage.guard.join(" ");
+}
+
 // The part of the requests' time that each stage of the log has taken since the oldest document.
 /** @param {Overview} now @returns {string[][]} */
 function stageShares(now) {
@@ -308,7 +325,7 @@ async function look() {
       const now = await answer.json();
       documents.push(now);
       if (documents.length > DOCUMENTS_MAX) documents.shift();
-      for (const show of [showHeader, showActivity, showLoad, showMembers, showRequests]) show(now);
+      for (const show of [showHeader, showActivity, showLoad, showFastPath, showMembers, showRequests]) show(now);
       if (!now.health) interval = INTERVAL_CHECKING;
     } catch (error) {
       showVerdict("bad", `The node does not answer: ${error instanceof Error ? error.message : error}. Trying again.`);

@@ -169,7 +169,11 @@ pub static ROUTES: &[HttpRoute] = &[
         "0: almost nothing, 5: errors, warnings and notices, 8: every connection, 11: everything (slow)",
         v1::set_log_level,
     ),
-    read("/v1/kernel", "the fast path: which parts are on, and why others are off", v1::kernel),
+    read(
+        "/v1/kernel",
+        "the fast path: which parts are on, what the kernel has served, and why the daemon has served the rest",
+        v1::kernel,
+    ),
     change(
         "/v1/kernel",
         &[required("mode", "on|off")],

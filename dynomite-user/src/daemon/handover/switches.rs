@@ -110,6 +110,14 @@ mod tests {
             String::new()
         }
 
+        fn usage(&self) -> crate::admin::api::KernelUsage {
+            crate::admin::api::KernelUsage::default()
+        }
+
+        fn missing_interfaces(&self) -> Vec<String> {
+            Vec::new()
+        }
+
         fn switch(&self, on: bool) -> Result<(), String> {
             self.0.lock().unwrap().push(on);
             Ok(())

@@ -1,11 +1,12 @@
 //! The fast path as a part of the daemon: tested while the node already serves, switched at run time, disabled after
 //! faults and tested again.
 //! Owns: whether it is on, and why not. Knows nothing of: flows. `tables` decides what the kernel may answer, `report`
-//! counts what it did.
+//! counts what it did, and `usage` explains that to users.
 
 mod local;
 mod report;
 mod tables;
+mod usage;
 mod warnings;
 
 use std::net::SocketAddr;
@@ -14,9 +15,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::bail;
-use dynomite_base::{Clock, ConfiguredAddress, Stats, always, lock};
+use dynomite_base::{Clock, ConfiguredAddress, Registry, always, lock};
 use dynomite_cluster::Resolver;
-use dynomite_fastpath::guard::NotAttached;
+use dynomite_fastpath::guard::{self, NotAttached};
 use dynomite_fastpath::probe::{self, Off, Proven};
 use dynomite_fastpath::program_log::ProgramLog;
 use dynomite_fastpath::selftest::Coverage;
@@ -30,7 +31,7 @@ use tokio::sync::Notify;
 use super::flow_budget::{self, ConnectionLimit, FlowBudget};
 use super::guard::GuardMonitor;
 use super::members;
-use crate::admin::KernelSwitch;
+use crate::admin::{KernelSwitch, api};
 use crate::config::{Config, GuardMode, KernelMode, LocalClients};
 use crate::event_loop;
 use report::Counting;
@@ -49,6 +50,7 @@ pub struct Kernel {
     guard_monitor: Option<Arc<GuardMonitor>>,
     workers: Mutex<Vec<event_loop::Mailbox>>,
     counting: Mutex<Counting>,
+    registry: Arc<Registry>,
     state: Mutex<KernelState>,
     /// Requests a self-test at once.
     hurry: Notify,
@@ -90,7 +92,7 @@ pub struct KernelDependencies {
     pub topology: Arc<Topology>,
     pub resolver: Arc<Resolver>,
     pub clock: Clock,
-    pub stats: Arc<Stats>,
+    pub registry: Arc<Registry>,
     /// The datastore is embedded in this process.
     pub embedded: bool,
     /// Connections to the datastore that clients share.
@@ -103,7 +105,7 @@ impl Kernel {
     /// If the configuration requires the fast path, tests it before the node serves, and returns an error if it is not
     /// available. Otherwise `spawn` tests it while the node serves.
     pub fn start(config: &Config, around: KernelDependencies) -> anyhow::Result<Arc<Kernel>> {
-        let KernelDependencies { control, topology, resolver, clock, stats, embedded, shared, guard_links } = around;
+        let KernelDependencies { control, topology, resolver, clock, registry, embedded, shared, guard_links } = around;
         let (wanted, is_successor) = (&config.kernel, guard_links.is_some());
         // Until a replaced process has ended, the fast path is its own.
         let is_required = wanted.mode == KernelMode::Required && !is_successor;
@@ -144,7 +146,8 @@ impl Kernel {
             is_required,
             guard_monitor,
             workers: Mutex::default(),
-            counting: Mutex::new(Counting::new(config.protocol, stats)),
+            counting: Mutex::new(Counting::new(config.protocol, registry.kernel())),
+            registry,
             state: Mutex::new(KernelState {
                 topology,
                 proven,
@@ -225,6 +228,13 @@ impl Kernel {
     /// Every worker uses this topology.
     pub fn set_topology(&self, topology: Arc<Topology>) {
         let mut state = self.state();
+        // The permits of a lone node include the keys that now need a quorum.
+        if let Some(path) = state.path()
+            && state.topology.is_alone()
+            && !topology.is_alone()
+        {
+            path.withdraw_permits();
+        }
         (state.topology, state.is_held) = (topology, false);
         self.publish(&mut state);
     }
@@ -445,6 +455,14 @@ impl KernelSwitch for Kernel {
         self.document()
     }
 
+    fn usage(&self) -> api::KernelUsage {
+        self.usage_in(&self.state())
+    }
+
+    fn missing_interfaces(&self) -> Vec<String> {
+        missing_interfaces(&self.config)
+    }
+
     fn switch(&self, on: bool) -> Result<(), String> {
         // The guard stays: what makes answers faster may go, but not what keeps strangers out.
         let mut state = self.state();
@@ -470,6 +488,12 @@ impl KernelSwitch for Kernel {
             _ => Ok(()),
         }
     }
+}
+
+/// Returns the names in `kernel.interface` that this host does not have now.
+pub fn missing_interfaces(config: &Config) -> Vec<String> {
+    let is_missing = |name: &&String| matches!(guard::interface(name), Err(NotAttached::Missing));
+    config.kernel.interfaces.iter().filter(is_missing).cloned().collect()
 }
 
 /// Returns the datastore if flows to it are possible.

@@ -136,6 +136,7 @@ impl Kernel {
                 "flows_max_why": state.flow_budget.why,
                 "clients_waiting": path.as_ref().map(|path| path.clients_waiting()),
                 "choice": path.as_ref().map(|path| self.describe_choice(path)),
+                "testing": matches!(state.proven, Err(probe::Off::Unproven)),
             },
             "shortcut": {
                 "on": shortcut.is_none(),
@@ -149,6 +150,7 @@ impl Kernel {
                 "milliseconds": rounded(trial.took.as_secs_f64() * 1e3),
                 "fault": trial.fault,
             })).collect::<Vec<_>>(),
+            "usage": self.usage_in(&state),
         });
         format!("{document:#}\n")
     }
@@ -184,6 +186,7 @@ impl Sections for Kernel {
         if let Some(guard_monitor) = &self.guard_monitor {
             guard_monitor.show(&mut section);
         }
+        self.show_usage(&state, &mut section);
         let Ok(proven) = &state.proven else { return vec![section] };
         self.counting().count(&proven.path);
         section.gauge("shortcuts_now", "datastore connections that currently bypass TCP", proven.path.shortcuts_now());

@@ -79,8 +79,11 @@ pub(in crate::event_loop) impl Worker {
         let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else {
             return AdoptionEvent::Refused;
         };
+        let Ok(access) = self.coordinator.kernel_access(ClientId(index as u32)) else { return AdoptionEvent::Refused };
+        let select = (!access.database.is_first()).then(|| self.settings.io.databases.select(access.database));
         let mut greetings: Vec<&[u8]> = self.settings.io.greeting.iter().map(Vec::as_slice).collect();
-        if self.coordinator.kernel_may_answer(ClientId(index as u32)) == Some(encode::Version::Resp3) {
+        greetings.extend(select.as_deref());
+        if access.version == encode::Version::Resp3 {
             greetings.push(perform::HELLO_3);
         }
         // The datastore may yet reject an established connection. This request is answered once it is accepted.
@@ -124,7 +127,7 @@ pub(in crate::event_loop) impl Worker {
         let event = match flow.adopt(client.stream.as_fd(), client.received) {
             Ok(()) => {
                 if let Locality::Local(end) = client.adoption.locality {
-                    flow.add_client_end(end, client.adoption.state.version());
+                    flow.add_client_end(end, client.adoption.state.session());
                     self.claim_hot_table();
                 }
                 self.step(index, AdoptionEvent::Adopted);

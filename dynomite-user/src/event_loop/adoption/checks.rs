@@ -115,7 +115,7 @@ pub(in crate::event_loop) impl Worker {
     fn confirm_topology(&mut self) {
         let is_forbidden = |index: &usize| {
             let is_adopted = self.io.clients.get(*index).is_some_and(|client| client.adoption.is_adopted());
-            is_adopted && self.coordinator.kernel_may_answer(ClientId(*index as u32)).is_none()
+            is_adopted && self.coordinator.kernel_access(ClientId(*index as u32)).is_err()
         };
         if !self.unconfirmed.is_empty()
             && !self.fast_path.as_ref().is_some_and(|fast| fast.slots.values().any(is_forbidden))

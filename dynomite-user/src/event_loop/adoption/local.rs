@@ -8,10 +8,10 @@ use dynomite_fastpath::adoption::AdoptionEvent;
 use dynomite_fastpath::hot::{HotTable, SAMPLE_ONE_IN, Sample};
 use dynomite_fastpath::{ClientEnd, FastPath, LocalUse};
 use dynomite_protocol::resp::encode::Version;
-use dynomite_protocol::{Decoded, Decoder};
+use dynomite_protocol::{Database, Decoded, Decoder};
 use easy_ext::ext;
 
-use super::{ClientAdoption, Worker, WorkerFastPath, number};
+use super::{ClientAdoption, Worker, WorkerFastPath, flow_session};
 use crate::event_loop::adoption::Adopt as _;
 use crate::event_loop::adoption::shortcuts::ClientShortcuts as _;
 
@@ -181,8 +181,9 @@ pub(in crate::event_loop) impl Worker {
             };
             same.iter().for_each(|_| self.coordinator.count_sample(&request, now, &self.io));
             let Some(key) = request.key.filter(|_| request.command.name == "get") else { continue };
-            let is_resp3 = sample.version == u64::from(number(Version::Resp3));
-            let version = if is_resp3 { Version::Resp3 } else { Version::Resp2 };
+            // The memory has only keys of the first database.
+            let is_sampled = |version: &Version| sample.version == u64::from(flow_session(*version, Database::FIRST));
+            let Some(version) = [Version::Resp2, Version::Resp3].into_iter().find(is_sampled) else { continue };
             let place = versions.place(versions.hash(key));
             let requests = same.len() as u32 * SAMPLE_ONE_IN;
             table

@@ -1,32 +1,30 @@
 //! The worker's side of clients that the kernel answers: reports events to `fastpath::adoption`, whose results `actions` executes.
-//! Owns: which flow belongs to which client. Decides only how a request is classified.
+//! Owns: which flow belongs to which client. `reads` classifies the requests.
 
 use crate::event_loop::adoption::actions::FlowActions as _;
 use crate::event_loop::adoption::given_up::FailedFlows as _;
 use crate::event_loop::adoption::local::LocalRoute as _;
-use crate::event_loop::adoption::shortcuts::ClientShortcuts as _;
 pub(super) mod actions;
 pub(super) mod checks;
 mod given_up;
 pub(super) mod local;
+pub(super) mod reads;
 pub(super) mod shortcuts;
 
 use std::collections::HashMap;
 use std::io;
 use std::os::fd::AsFd;
 
-use dynomite_base::Stat;
+use dynomite_base::{DaemonReason, Stat};
 use dynomite_fastpath::adoption::{Adoption, AdoptionContext, AdoptionEvent};
-use dynomite_fastpath::adoption_policy::ReadKind;
 use dynomite_fastpath::busy::{Busy, Concurrency};
-use dynomite_fastpath::{FastPathHandle, Flow, FlowProgress, ProtocolVersion, Turn, push};
+use dynomite_fastpath::{FastPathHandle, Flow, FlowProgress, FlowSession, Turn, push};
 use dynomite_protocol::resp::encode;
-use dynomite_protocol::{Command, Routing, Stateful};
-use dynomite_proxy::connection::peer_server::Role;
+use dynomite_protocol::{Database, Decoder, Protocol};
 use dynomite_proxy::connection::read_state::SocketInput;
 use dynomite_proxy::coordinator::ClientId;
+use dynomite_proxy::coordinator::clients::kernel::KernelAccess;
 use easy_ext::ext;
-use socket2::SockRef;
 
 use super::{READS_PER_WAKEUP, Worker};
 use crate::net::stream::Stream;
@@ -44,6 +42,8 @@ pub struct WorkerFastPath {
     shortcuts: Shortcuts,
     /// This worker is counted in `FastPath::set_lagging`.
     is_lagging: bool,
+    /// Finds the key of a request that the daemon has served.
+    decoder: Decoder,
 }
 
 /// A client's part.
@@ -53,25 +53,21 @@ pub struct ClientAdoption {
     flow: Option<Box<Flow>>,
     /// True if it is counted in `WorkerFastPath::busy`.
     is_waiting: bool,
-    /// The maximum segment size of its connection, once that was needed.
-    segment_bytes: Option<u16>,
     locality: Locality,
     shortcut: ShortcutUse,
     /// See `Worker::output_must_wait`.
     output_waits: bool,
 }
 
-/// The kernel does not route larger requests: it parses only the first 512 bytes.
-const SMALL_BYTES: usize = 512;
-
 impl WorkerFastPath {
-    fn new(handle: FastPathHandle, busy_max: usize) -> WorkerFastPath {
+    fn new(handle: FastPathHandle, busy_max: usize, protocol: Protocol) -> WorkerFastPath {
         WorkerFastPath {
             handle,
             slots: HashMap::new(),
             local: WorkerLocal::default(),
             shortcuts: Shortcuts::default(),
             is_lagging: false,
+            decoder: Decoder::new(protocol),
             events: Vec::new(),
             busy: Busy::new(busy_max),
         }
@@ -93,11 +89,6 @@ impl ClientAdoption {
         self.flow.is_some()
     }
 
-    fn fits_in_segment(&mut self, bytes: usize, stream: &Stream) -> bool {
-        let ask = || SockRef::from(&stream.as_fd()).tcp_mss().map_or(0, |bytes| bytes as u16);
-        bytes <= SMALL_BYTES || bytes <= usize::from(*self.segment_bytes.get_or_insert_with(ask))
-    }
-
     pub fn has_shortcut(&self) -> bool {
         self.shortcut.current.is_some()
     }
@@ -108,19 +99,20 @@ impl ClientAdoption {
     }
 }
 
-/// Converts the version of a client's protocol to a number for `fastpath::adoption`.
-fn number(version: encode::Version) -> ProtocolVersion {
-    match version {
+/// Returns a different number for each protocol version and database.
+fn flow_session(version: encode::Version, database: Database) -> FlowSession {
+    let version = match version {
         encode::Version::Resp2 => 2,
         encode::Version::Resp3 => 3,
-    }
+    };
+    FlowSession::from_be_bytes([database.number(), version])
 }
 
 #[ext(Adopt)]
 pub(super) impl Worker {
     fn set_fast_path(&mut self, handle: FastPathHandle) {
         self.io.kernel = Some(handle.share());
-        self.fast_path = Some(WorkerFastPath::new(handle, self.settings.busy_clients_max));
+        self.fast_path = Some(WorkerFastPath::new(handle, self.settings.busy_clients_max, self.settings.protocol));
     }
 
     /// Called at the start of a wake-up.
@@ -148,74 +140,39 @@ pub(super) impl Worker {
         self.act(index, action)
     }
 
+    /// The error says why the kernel may serve no request of this client.
+    #[inline]
+    fn kernel_access(&self, index: usize) -> Result<KernelAccess, DaemonReason> {
+        let (Some(fast), Some(client)) = (&self.fast_path, self.io.clients.get(index)) else {
+            return Err(DaemonReason::Off);
+        };
+        if !fast.handle.path().is_open() {
+            return Err(DaemonReason::Off);
+        }
+        if !matches!(client.stream, Stream::Tcp(_)) {
+            return Err(DaemonReason::Transport);
+        }
+        let access = self.coordinator.kernel_access(ClientId(index as u32))?;
+        if client.private.is_some() { Err(DaemonReason::ConnectionState) } else { Ok(access) }
+    }
+
     fn context(&self, index: usize) -> Option<AdoptionContext> {
         let fast = self.fast_path.as_ref()?;
         let client = self.io.clients.get(index)?;
-        let is_plain = client.private.is_none() && matches!(client.stream, Stream::Tcp(_));
-        let may_answer = fast.handle.path().is_open() && is_plain;
-        let version = if may_answer { self.coordinator.kernel_may_answer(ClientId(index as u32)) } else { None };
+        let access = self.kernel_access(index).ok();
         let crowd = if client.adoption.skips_tcp(fast.handle.path()) { Concurrency::Few } else { fast.busy.crowd() };
         Some(AdoptionContext {
             now: self.io.now,
-            version: version.map(number),
+            session: access.map(|access| flow_session(access.version, access.database)),
             // As if there were many: the daemon asks other replicas until ours answers again, and flows stay.
             crowd: match self.coordinator.avoids_own_datastore() {
                 true => crowd.max(Concurrency::Many),
                 false => crowd,
             },
-            is_behind: self.coordinator.is_parking() || self.io.is_behind(index),
+            is_behind: access.is_some_and(|access| access.is_suspended)
+                || self.coordinator.is_parking()
+                || self.io.is_behind(index),
         })
-    }
-
-    /// A read from a client was handled: `requests` are unanswered, the last of them a `command`.
-    fn note_read(
-        &mut self,
-        index: usize,
-        requests: usize,
-        command: Option<&'static Command>,
-        is_whole: bool,
-        bytes: usize,
-    ) {
-        let (Some(fast), Some(client)) = (&mut self.fast_path, self.io.clients.get_mut(index)) else { return };
-        if !matches!(client.role, Role::Client) {
-            return;
-        }
-        let id = ClientId(index as u32);
-        client.adoption.find_locality(fast.handle.path(), &client.stream);
-        let subscribes = |command: &Command| matches!(command.routing, Routing::Stateful(Stateful::Subscribe(_)));
-        if matches!(client.adoption.locality, Locality::Local(_))
-            && (command.is_some_and(subscribes) || self.coordinator.is_blocked(id))
-        {
-            client.adoption.leave_local_route(fast.handle.path());
-        }
-        // A client that is blocked (BLPOP) may wait for hours, and causes no load.
-        let is_waiting = self.coordinator.outstanding(id) > 0 && !self.coordinator.is_blocked(id);
-        if is_waiting && !std::mem::replace(&mut client.adoption.is_waiting, true) {
-            fast.busy.begin();
-        }
-        // In a ring most writes may belong to other nodes, so they are no reason to adopt a client.
-        let topology = self.coordinator.topology();
-        let adopts_writers = || topology.is_alone() && self.control.kernel_may_write(topology);
-        let seen = match command {
-            Some(command) if is_whole && client.adoption.fits_in_segment(bytes, &client.stream) => {
-                match command.routing {
-                    // All others may change the state of the connection.
-                    Routing::Node if !matches!(command.name, "ping" | "echo") => ReadKind::Unfit,
-                    Routing::Stateful(_) => ReadKind::Unfit,
-                    _ if requests > 1 => ReadKind::Pipeline,
-                    // The kernel has passed it to the daemon, or would.
-                    _ if client.adoption.is_adopted() || bytes > SMALL_BYTES => ReadKind::Other,
-                    _ if command.fast || command.fast_alone && adopts_writers() => ReadKind::Routable,
-                    _ => ReadKind::Other,
-                }
-            }
-            _ => ReadKind::Unfit,
-        };
-        let sent = client.adoption.flow.as_ref().map_or(0, |flow| flow.view().sent);
-        if client.adoption.locality != Locality::Remote {
-            self.consider_shortcut(index);
-        }
-        self.step(index, AdoptionEvent::Decoded { seen, sent });
     }
 
     /// Clients that have received all their replies are no longer counted as busy.

@@ -125,6 +125,33 @@ fn the_first_line_is_green_only_for_a_cluster_without_findings() {
 }
 
 #[test]
+fn the_recent_reason_for_the_daemon_and_the_guard_are_shown() {
+    let mut history = History::default();
+    let mut look = |at: u64, why_off: Option<&str>| {
+        let mut document = document(at, 3);
+        document["health"] = json!({ "summary": "fine", "check": { "healthy": true } });
+        document["fast_path"] = json!({
+            "why_off": why_off, "requests": 900 + at, "by_kernel": 0, "guard": ["The guard observes eth0."],
+            "by_daemon": [
+                { "reason": "write", "requests": 900, "explanation": "writes need it" },
+                { "reason": "quorum", "requests": at, "explanation": "reads need a quorum" },
+            ],
+        });
+        history.add(crate::top::parse(&document.to_string()).expect("a document"));
+        drawn(80, 24, &mut history)
+    };
+    for (at, why_off, part) in [
+        (98, None, "Daemon: 900, as writes need it"),
+        (99, None, "Daemon: 99, as reads need a quorum"),
+        (100, None, "Kernel: 0 of 1000. The guard observes eth0."),
+        (101, Some("no privileges"), "The fast path is off: no privileges."),
+    ] {
+        let screen = look(at, why_off);
+        assert!(screen.contains(part), "no '{part}':\n{screen}");
+    }
+}
+
+#[test]
 fn no_address_is_cut() {
     let name = "dynomite-12.dynomite.production.svc.cluster.local:8101";
     for address in ["192.168.100.200:8101", "2001:db8:85a3:8d3:1319:8a2e:370:7348:8101", name] {

@@ -4,6 +4,7 @@
 //! instruction is needed, and each set starts on its own cache lines. Readers go through the `Registry`.
 //! Knows nothing of: sockets, time, readers.
 
+mod daemon_reason;
 pub mod histogram;
 pub mod hot_keys;
 pub mod metrics;
@@ -18,6 +19,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 
 use crate::lock;
+pub use daemon_reason::DaemonReason;
 pub use histogram::{Distribution, Histogram, Summary};
 use hot_keys::{HotKey, HotKeys};
 pub use peers::{MissedWrite, PeerStat, PeerStats};
@@ -38,6 +40,7 @@ pub struct Stats {
     histograms: [histogram::Buckets; Histogram::COUNT],
     /// Requests of clients by the number of their command.
     commands: [AtomicU64; COMMANDS_MAX],
+    daemon_requests: [AtomicU64; DaemonReason::ALL.len()],
     /// Shared by all sets of the registry. When it changes, each writer empties its histograms before its next record.
     histogram_epoch: Arc<AtomicU32>,
     thresholds: Arc<Thresholds>,
@@ -63,6 +66,7 @@ impl Stats {
             cells: [const { AtomicU64::new(0) }; Stat::COUNT],
             histograms: [const { histogram::Buckets::new() }; Histogram::COUNT],
             commands: [const { AtomicU64::new(0) }; COMMANDS_MAX],
+            daemon_requests: [const { AtomicU64::new(0) }; DaemonReason::ALL.len()],
             histogram_epoch,
             thresholds,
             hot_keys: Mutex::default(),
@@ -87,6 +91,13 @@ impl Stats {
     pub fn add(&self, stat: Stat, amount: u64) {
         let cell = &self.cells[stat as usize];
         cell.store(cell.load(Ordering::Relaxed).wrapping_add(amount), Ordering::Relaxed);
+    }
+
+    /// Counts requests of clients that the kernel has not served.
+    #[inline]
+    pub fn add_daemon_requests(&self, reason: DaemonReason, requests: u64) {
+        let cell = &self.daemon_requests[reason as usize];
+        cell.store(cell.load(Ordering::Relaxed).wrapping_add(requests), Ordering::Relaxed);
     }
 
     #[inline]
@@ -238,6 +249,11 @@ impl Registry {
     pub fn commands(&self, number: u16) -> u64 {
         let cells = self.sets.iter().filter_map(|stats| stats.commands.get(usize::from(number)));
         cells.map(|cell| cell.load(Ordering::Relaxed)).fold(0, u64::wrapping_add)
+    }
+
+    /// Returns how many requests of clients the daemon has served for this reason.
+    pub fn daemon_requests(&self, reason: DaemonReason) -> u64 {
+        self.sets.iter().map(|stats| stats.daemon_requests[reason as usize].load(Ordering::Relaxed)).sum()
     }
 
     pub fn summary(&self, histogram: Histogram) -> Summary {

@@ -286,7 +286,7 @@ impl World {
     fn context(&self) -> AdoptionContext {
         AdoptionContext {
             now: self.now,
-            version: self.is_open.then_some(2),
+            session: self.is_open.then_some(2),
             crowd: self.crowd,
             is_behind: !self.shared.is_empty(),
         }

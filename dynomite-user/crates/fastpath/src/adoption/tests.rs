@@ -4,7 +4,7 @@ use super::*;
 use crate::turn::LocalTotals;
 
 const CONTEXT: AdoptionContext =
-    AdoptionContext { now: Moment(1_000_000_000_000), version: Some(2), crowd: Concurrency::Few, is_behind: false };
+    AdoptionContext { now: Moment(1_000_000_000_000), session: Some(2), crowd: Concurrency::Few, is_behind: false };
 
 const LOOK: FlowCheck = FlowCheck {
     view: View {
@@ -68,10 +68,10 @@ fn a_client_is_adopted_right_before_a_reply() {
 
 #[test]
 fn a_flow_speaks_the_version_that_its_client_spoke_when_it_was_dialled() {
-    let changed = AdoptionContext { version: Some(3), ..CONTEXT };
+    let changed = AdoptionContext { session: Some(3), ..CONTEXT };
     assert_eq!(greeted().step(REPLY, &changed), Action::Drop);
     assert_eq!(adopted().step(REPLY, &changed), Action::Shut);
-    assert_eq!(adopted().step(REPLY, &AdoptionContext { version: None, ..CONTEXT }), Action::Shut);
+    assert_eq!(adopted().step(REPLY, &AdoptionContext { session: None, ..CONTEXT }), Action::Shut);
 }
 
 #[test]

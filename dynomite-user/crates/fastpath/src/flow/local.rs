@@ -6,7 +6,7 @@ use std::net::Shutdown;
 
 use dynomite_common::local::Queue;
 
-use super::{DatastoreProtocol, Flow, FlowProgress, FlowStage, ProtocolVersion};
+use super::{DatastoreProtocol, Flow, FlowProgress, FlowSession, FlowStage};
 use crate::local::ClientEnd;
 
 /// The state of the client's end, as far as the kernel's programs have seen it.
@@ -21,10 +21,10 @@ pub enum LocalUse {
 
 impl Flow {
     /// Lets the client's requests skip TCP. Call it right after `adopt`.
-    pub fn add_client_end(&mut self, ClientEnd(cookie): ClientEnd, version: ProtocolVersion) {
+    pub fn add_client_end(&mut self, ClientEnd(cookie): ClientEnd, session: FlowSession) {
         let local = &self.slot_state().local;
         local.cookie.set(cookie);
-        local.version.set(version.into());
+        local.version.set(session.into());
         // Without the entry everything goes over TCP.
         let _ = self.path.loaded.maps().flows.insert(cookie, self.slot, 0);
     }

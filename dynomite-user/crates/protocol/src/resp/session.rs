@@ -199,11 +199,6 @@ impl Session {
         &self.user
     }
 
-    /// Returns true if the client may send every command that the kernel answers.
-    pub fn suits_kernel(&self) -> bool {
-        self.is_authenticated && self.user.permit().is_some() && self.database.is_first() && self.tracking.is_none()
-    }
-
     /// Returns why the client may not send this request. Check every request before it is processed.
     #[inline]
     pub fn refusal<'a>(&self, request: &Request<'a>) -> Option<SessionRefusal<'a>> {

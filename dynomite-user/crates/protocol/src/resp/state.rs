@@ -144,6 +144,11 @@ impl ConnectionState {
         self.0.is_none()
     }
 
+    /// Returns true if the only state is an open transaction or watched keys, which the next EXEC ends.
+    pub fn ends_with_exec(&self) -> bool {
+        self.0.as_ref().is_some_and(|begun| !begun.is_elsewhere && !begun.subscriptions.are_begun())
+    }
+
     /// Decides how to continue with a request. `is_quiet`: all earlier requests are answered. Errors and other direct
     /// answers are written to `reply`.
     pub fn step(&mut self, request: &Request<'_>, version: Version, is_quiet: bool, reply: &mut Vec<u8>) -> NextStep {

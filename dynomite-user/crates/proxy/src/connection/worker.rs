@@ -22,7 +22,7 @@ use crate::connection::client::WorkList;
 use crate::connection::peer_server::Role;
 use crate::coordinator::{ClientId, Coordinator, Effects as _};
 use handshakes::Handshakes;
-pub use host::Host;
+pub use host::{HandledRead, Host};
 pub use settings::WorkerSettings;
 use shortage::Shortage;
 

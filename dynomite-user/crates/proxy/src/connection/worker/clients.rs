@@ -7,7 +7,7 @@ use dynomite_base::{Histogram, Stat};
 use dynomite_protocol::resp::session::Totals;
 use dynomite_protocol::{Decoded, Limits, Routing};
 
-use super::{Host, READS_PER_WAKEUP, Worker};
+use super::{HandledRead, Host, READS_PER_WAKEUP, Worker};
 use crate::connection::backpressure::WAITING_BYTES_MAX;
 use crate::connection::budget::UNIT_BYTES;
 use crate::connection::client::{Read, WorkList};
@@ -258,7 +258,10 @@ impl<H: Host> Worker<H> {
                     self.coordinator.on_refused(id, &error, &mut self.io);
                     done += consumed;
                 }
-                Decoded::Skip { consumed } => done += consumed,
+                Decoded::Skip { consumed } => {
+                    done += consumed;
+                    command = None;
+                }
                 Decoded::Incomplete { need: bytes_needed } => {
                     need = bytes_needed;
                     break;
@@ -292,7 +295,9 @@ impl<H: Host> Worker<H> {
         self.stats.record(Histogram::client_out_queue, self.coordinator.outstanding(id) as u64);
         let taken = self.stats.get(Stat::client_requests) - requests_before;
         self.coordinator.note_traffic(id, Totals { bytes_in: done as u64, bytes_out: 0, requests: taken });
-        H::note_read(self, index, outstanding + requests, command, done == bytes.len(), bytes.len());
+        let read =
+            HandledRead { bytes, taken, depth: outstanding + requests, last: command, is_whole: done == bytes.len() };
+        H::note_read(self, index, &read);
         done
     }
 

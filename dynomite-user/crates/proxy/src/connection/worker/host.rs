@@ -11,6 +11,19 @@ use crate::connection::buffer::Pool;
 use crate::connection::client::Client;
 use crate::connection::transport::Transport;
 
+/// Data of a client that the worker has just decoded and passed to the coordinator.
+pub struct HandledRead<'a> {
+    pub bytes: &'a [u8],
+    /// The requests in it that were accepted or refused.
+    pub taken: u64,
+    /// Its decoded requests, and the earlier ones that were unanswered.
+    pub depth: usize,
+    /// The command of its last request, unless skipped bytes follow that request.
+    pub last: Option<&'static Command>,
+    /// No partial or delayed request is left.
+    pub is_whole: bool,
+}
+
 /// The points at which the fast path and the listeners take part in a wake-up. The defaults are those of a worker without either.
 pub trait Host: Transport {
     type Listeners;
@@ -35,16 +48,7 @@ pub trait Host: Transport {
     }
     /// Reads an adopted client, in place of the worker.
     fn serve_adopted(_worker: &mut Worker<Self>, _index: usize) {}
-    /// A client was read, and has this many outstanding `requests`. `is_whole`: no partial request is left.
-    fn note_read(
-        _worker: &mut Worker<Self>,
-        _index: usize,
-        _requests: usize,
-        _last: Option<&'static Command>,
-        _is_whole: bool,
-        _bytes: usize,
-    ) {
-    }
+    fn note_read(_worker: &mut Worker<Self>, _index: usize, _read: &HandledRead<'_>) {}
     /// Returns true if nothing may be sent to a client yet. The host has it flushed again later.
     fn output_must_wait(_worker: &mut Worker<Self>, _index: usize) -> bool {
         false

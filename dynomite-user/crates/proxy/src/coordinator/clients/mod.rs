@@ -7,6 +7,7 @@ pub(crate) mod console;
 mod databases;
 pub(crate) mod delivery;
 mod fenced;
+pub mod kernel;
 pub(crate) mod levels;
 mod monitors;
 pub(crate) mod node_commands;
