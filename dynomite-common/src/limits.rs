@@ -13,6 +13,10 @@ pub const NAME_BYTES_MAX: u32 = 16;
 /// The longest reply that the kernel carries. Longer ones are relayed by the daemon, with back-pressure.
 pub const REPLY_BYTES_MAX: u64 = 64 * 1024;
 
+/// The most repeated bytes that the route program removes from a segment. The kernel first copies them into one
+/// allocation, which then stays within 64 KB. A client that sends more than this at once is released.
+pub const TRIM_BYTES_MAX: u32 = 60 * 1024;
+
 /// Send buffer that a client socket must have free before a request of it is routed: the longest reply at twice its
 /// size, since the kernel accounts for its own structures too, and something for the daemon's small answers.
 pub const SEND_ROOM_BYTES: u32 = 2 * REPLY_BYTES_MAX as u32 + 16 * 1024;

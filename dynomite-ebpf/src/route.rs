@@ -7,7 +7,7 @@ use aya_ebpf::programs::SkBuffContext;
 use dynomite_common::abi::{KernelHash, Name, Table};
 use dynomite_common::flow::{Armed, Slot};
 use dynomite_common::gate::{self, Gate};
-use dynomite_common::limits::{HEAD_BYTES, RANGES_MAX};
+use dynomite_common::limits::{HEAD_BYTES, RANGES_MAX, TRIM_BYTES_MAX};
 use dynomite_common::peek::{Head, Peek};
 use dynomite_common::reason::Reason;
 use dynomite_common::token::{self, Token, Window};
@@ -113,7 +113,7 @@ fn in_sequence(ctx: &SkBuffContext, slot: &Slot, len: u32) -> Result<(), Reason>
     if repeated == 0 {
         return Ok(());
     }
-    if repeated < len && trim_to(ctx, len - repeated) {
+    if repeated < len && repeated <= TRIM_BYTES_MAX && trim_to(ctx, len - repeated) {
         slot.route.trimmed.set(1);
         return Err(Reason::Trimmed);
     }
@@ -127,8 +127,7 @@ fn in_sequence(ctx: &SkBuffContext, slot: &Slot, len: u32) -> Result<(), Reason>
 fn trim_to(ctx: &SkBuffContext, len: u32) -> bool {
     /// The most that `bpf_skb_adjust_room` removes in one call.
     const STEP_BYTES: u32 = 0xfff;
-    /// Enough for a segment of 64 KB.
-    const STEPS_MAX: u32 = 17;
+    const STEPS_MAX: u32 = TRIM_BYTES_MAX.div_ceil(STEP_BYTES);
     for _ in 0..STEPS_MAX {
         let step = load::current_len(ctx).wrapping_sub(len).min(STEP_BYTES);
         if step == 0 || ctx.adjust_room(-(step as i32), 0, 0).is_err() {

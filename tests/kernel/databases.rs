@@ -1,10 +1,10 @@
 //! The kernel serves every database, and no client gets the keys of another one.
 
 use dynomite_tests::resp::words;
-use dynomite_tests::{Client, Cluster, Node, Shape, Value, until};
+use dynomite_tests::{Client, Node, Shape, Value, until};
 
 use crate::local::{HOT, ask_until, node_with_local_replies};
-use crate::{FORCED, count, node, verdicts};
+use crate::{count, node, verdicts};
 
 /// Selects a database, and stores its number there.
 fn enter(mut client: Client, database: &str) -> Client {
@@ -27,8 +27,7 @@ fn read_by_kernel(node: &Node, client: &mut Client, value: &str) {
 #[test]
 fn clients_of_a_cluster_read_their_own_databases() {
     let _alone = crate::alone();
-    let shape = Shape::log(1, 2, 1).line(FORCED).line("workers: 1");
-    let (Some(_), Some(cluster)) = (crate::cgroup(), Cluster::start(shape)) else { return };
+    let Some(cluster) = crate::cluster(Shape::log(1, 2, 1).line("workers: 1")) else { return };
     let node = &cluster.members[0].node;
     for (mut client, database) in ["0", "1", "14"].map(|database| (enter(node.client(), database), database)) {
         read_by_kernel(node, &mut client, database);

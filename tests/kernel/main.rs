@@ -43,7 +43,7 @@ use std::time::{Duration, Instant};
 
 use dynomite_fastpath::probe;
 use dynomite_tests::need::skip;
-use dynomite_tests::{Client, Datastore, Node, NodeOptions, until};
+use dynomite_tests::{Client, Cluster, Datastore, Node, NodeOptions, Shape, until};
 
 /// The root of the version 2 hierarchy, or `None` after a message that the calling test is skipped.
 fn cgroup() -> Option<PathBuf> {
@@ -101,6 +101,18 @@ fn node_before(datastore: Option<Datastore>, lines: &[&str]) -> Option<(Datastor
     let settings = lines.iter().fold(settings, |settings, line| settings.line(line));
     let node = Served::by(Node::start(settings));
     Some((datastore, node))
+}
+
+/// A cluster in which only the first node has the fast path.
+fn cluster(shape: Shape) -> Option<Cluster> {
+    cgroup()?;
+    let mut cluster = Cluster::start(shape)?;
+    cluster.members[0].node.settings.lines.push(FORCED.to_owned());
+    cluster.members[0].node.restart();
+    cluster.until_connected();
+    cluster.until_settled();
+    until("the fast path is on", || cluster.members[0].node.try_stat("route_on") == Some(1));
+    Some(cluster)
 }
 
 /// A node whose kernel must answer requests, or the test proves nothing: at its end the number is printed, and a test in

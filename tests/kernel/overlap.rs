@@ -8,6 +8,7 @@
 use std::io::{ErrorKind, Read};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
+use dynomite_common::limits::TRIM_BYTES_MAX;
 use dynomite_tests::{Client, Datastore, Host, Kind, until};
 use socket2::{Domain, Protocol, Socket, Type};
 
@@ -33,7 +34,6 @@ const FIN: u8 = 1;
 const SYN: u8 = 2;
 const RST: u8 = 4;
 const PSH_ACK: u8 = 8 | 16;
-const IP_BYTES: usize = 20;
 const TCP_BYTES: usize = 20;
 
 /// Receives every TCP segment from one address to another. Only this test uses these addresses, so no filter is needed,
@@ -52,7 +52,6 @@ impl Wire {
     fn new(client: SocketAddr, node: SocketAddr) -> Wire {
         let (SocketAddr::V4(client), SocketAddr::V4(node)) = (client, node) else { panic!("IPv4 only") };
         let (from_client, from_node) = (tap(*client.ip(), *node.ip()), tap(*node.ip(), *client.ip()));
-        from_node.set_header_included_v4(true).expect("headers of our own");
         Wire {
             from_client,
             from_node,
@@ -98,36 +97,29 @@ impl Wire {
         }
     }
 
+    /// Sends `new` behind more repeated bytes than the program removes.
+    fn forge_untrimmable(&self, new: &str) {
+        let repeated = VICTIM.repeat(TRIM_BYTES_MAX as usize / VICTIM.len() + 1);
+        self.forge(repeated.len() as i32, &(repeated + new));
+    }
+
     /// Sends `bytes` as the client, starting `back` bytes before its next sequence number.
     fn forge(&self, back: i32, bytes: &str) {
-        self.forge_with(PSH_ACK, back, bytes);
-    }
-
-    /// Sends `VICTIM` in the place of bytes that have arrived. Only the FIN is new, so the program does not trim the segment.
-    fn forge_untrimmable(&self) {
-        self.forge_with(PSH_ACK | FIN, VICTIM.len() as i32, VICTIM);
-    }
-
-    fn forge_with(&self, flags: u8, back: i32, bytes: &str) {
         let sequence = self.next.wrapping_sub(back.cast_unsigned());
-        let mut packet = vec![0; IP_BYTES + TCP_BYTES];
-        packet[0] = 0x45;
-        packet[8] = 64;
-        packet[9] = 6;
-        packet[12..16].copy_from_slice(&self.client.ip().octets());
-        packet[16..20].copy_from_slice(&self.node.ip().octets());
-        let tcp = &mut packet[IP_BYTES..];
+        let mut tcp = vec![0; TCP_BYTES];
         tcp[0..2].copy_from_slice(&self.client.port().to_be_bytes());
         tcp[2..4].copy_from_slice(&self.node.port().to_be_bytes());
         tcp[4..8].copy_from_slice(&sequence.to_be_bytes());
         tcp[8..12].copy_from_slice(&self.acknowledged.to_be_bytes());
         tcp[12] = (TCP_BYTES as u8 / 4) << 4;
-        tcp[13] = flags;
+        tcp[13] = PSH_ACK;
         tcp[14..16].copy_from_slice(&512_u16.to_be_bytes());
-        packet.extend_from_slice(bytes.as_bytes());
-        let sum = checksum(*self.client.ip(), *self.node.ip(), &packet[IP_BYTES..]);
-        packet[IP_BYTES + 16..IP_BYTES + 18].copy_from_slice(&sum.to_be_bytes());
-        self.from_node.send(&packet).expect("the forged segment is sent");
+        tcp.extend_from_slice(bytes.as_bytes());
+        let sum = checksum(*self.client.ip(), *self.node.ip(), &tcp);
+        tcp[16..18].copy_from_slice(&sum.to_be_bytes());
+        // The second call puts the payload into pages, where TCP and most network cards have it.
+        self.from_node.send_with_flags(&tcp[..TCP_BYTES], nix::libc::MSG_MORE).expect("the header is queued");
+        self.from_node.send(&tcp[TCP_BYTES..]).expect("the forged segment is sent");
     }
 }
 
@@ -265,7 +257,7 @@ fn forged_segments_in_sequence_are_the_clients() {
 fn an_overlap_when_nothing_is_outstanding() {
     let _alone = crate::alone();
     let Some(scene) = Scene::new(Kind::Redis) else { return };
-    scene.wire.forge_untrimmable();
+    scene.wire.forge_untrimmable(VICTIM);
     scene.expect_reset_after("");
 }
 
@@ -276,7 +268,7 @@ fn an_overlap_in_the_middle_of_an_upload() {
     let value = "v".repeat(1000);
     let begin = format!("*3\r\n$3\r\nSET\r\n$6\r\nupload\r\n$1000\r\n{}", &value[..400]);
     scene.passes(&begin, "incomplete");
-    scene.wire.forge_untrimmable();
+    scene.wire.forge_untrimmable(&format!("{}\r\n{VICTIM}", &value[400..]));
     scene.expect_reset_after("");
 }
 
@@ -287,7 +279,7 @@ fn an_overlap_while_the_daemon_owes_answers() {
     scene.datastore.pause();
     let two = "*3\r\n$3\r\nSET\r\n$5\r\nfirst\r\n$1\r\n1\r\n*2\r\n$4\r\nMGET\r\n$5\r\nfirst\r\n";
     scene.passes(two, "several");
-    scene.wire.forge_untrimmable();
+    scene.wire.forge_untrimmable(VICTIM);
     until("it has come", || verdicts(&scene.node, "overlap") > 0);
     scene.datastore.resume();
     scene.expect_reset_after("+OK\r\n*1\r\n$1\r\n1\r\n");
@@ -299,7 +291,7 @@ fn an_overlap_while_the_datastore_owes_an_answer() {
     let Some(mut scene) = Scene::new(Kind::Redis) else { return };
     scene.datastore.pause();
     scene.passes(GET, "routed");
-    scene.wire.forge_untrimmable();
+    scene.wire.forge_untrimmable(VICTIM);
     until("it has come", || verdicts(&scene.node, "overlap") > 0);
     scene.datastore.resume();
     scene.expect_reset_after("$-1\r\n");
@@ -313,6 +305,14 @@ fn a_repeated_request_is_trimmed_and_executed_once() {
     assert_eq!(scene.client.line(), ":1");
     scene.wire.forge(INCR.len() as i32, &INCR.repeat(2));
     scene.expect_trimmed(INCR, ":2\r\n");
+}
+
+#[test]
+fn the_longest_overlap_is_trimmed() {
+    let _alone = crate::alone();
+    let Some(mut scene) = Scene::new(Kind::Redis) else { return };
+    scene.wire.forge(TRIM_BYTES_MAX.cast_signed(), &("x".repeat(TRIM_BYTES_MAX as usize) + INCR));
+    scene.expect_trimmed(INCR, ":1\r\n");
 }
 
 #[test]

@@ -3,9 +3,9 @@
 use std::fs;
 
 use dynomite_tests::resp::words;
-use dynomite_tests::{Client, Cluster, Random, Shape, Value, random, until};
+use dynomite_tests::{Client, Random, Shape, Value, random};
 
-use crate::{FORCED, count, real_or_emulated, taken_in, verdicts};
+use crate::{count, real_or_emulated, taken_in, verdicts};
 
 const USERS: &str = "user default on nopass ~* +@all\nuser app on >p ~app:* +@all\nuser reader on >p ~* +@read\n";
 
@@ -47,11 +47,8 @@ fn check(shape: Shape, rows: &[(&str, &str, Other)]) {
     let (_alone, users) = (crate::alone(), tempfile::NamedTempFile::new().expect("a file"));
     fs::write(&users, USERS).expect("written");
     let shape = shape.line(&format!("acl_file: {}", users.path().display()));
-    let (Some(_), Some(mut cluster)) = (crate::cgroup(), Cluster::start(shape)) else { return };
-    cluster.members[0].node.settings.lines.push(FORCED.to_owned());
-    cluster.members[0].node.restart();
+    let Some(cluster) = crate::cluster(shape) else { return };
     cluster.until_led();
-    until("the fast path is on", || cluster.members[0].node.try_stat("route_on") == Some(1));
     let (node, mut random) = (&cluster.members[0].node, Random::from_seed(random::seed()));
     let is_own = |key: &String| cluster.owners(key)[0] == 0;
     for (traffic, user, other) in rows {

@@ -4,9 +4,9 @@ use std::fs;
 
 use dynomite_tests::resp::words;
 use dynomite_tests::site::{command, run};
-use dynomite_tests::{Client, Cluster, Kind, Node, NodeOptions, Shape, Value, until};
+use dynomite_tests::{Client, Kind, Node, NodeOptions, Shape, Value, until};
 
-use crate::{FORCED, adopted, count, node};
+use crate::{adopted, cluster, count, node};
 
 /// Sends the requests in one piece.
 #[track_caller]
@@ -18,14 +18,6 @@ fn check(node: &Node, client: &mut Client, lines: &[&str], reason: &str) {
         assert!(!client.reply().is_error(), "{line}");
     }
     until(&format!("{lines:?} is counted as {reason}"), || counted() == before + lines.len() as u64);
-}
-
-/// Starts a cluster whose first node has the fast path.
-fn cluster(shape: Shape) -> Option<Cluster> {
-    crate::cgroup()?;
-    let cluster = Cluster::start(shape.line(FORCED).line("workers: 1"))?;
-    until("the fast path is on", || count(&cluster.members[0].node, "route_on") == 1);
-    Some(cluster)
 }
 
 #[test]

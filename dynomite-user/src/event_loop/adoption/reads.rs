@@ -2,7 +2,7 @@
 //! for or against the client's adoption. All requests of one read get the reason of the last one.
 
 use dynomite_base::DaemonReason;
-use dynomite_common::limits::HEAD_BYTES;
+use dynomite_common::limits::{HEAD_BYTES, TRIM_BYTES_MAX};
 use dynomite_fastpath::adoption::{AdoptionContext, AdoptionEvent};
 use dynomite_fastpath::adoption_policy::ReadKind;
 use dynomite_fastpath::busy::Concurrency;
@@ -16,9 +16,6 @@ use super::actions::FlowActions as _;
 use super::local::Locality;
 use super::shortcuts::ClientShortcuts as _;
 use super::{Adopt as _, Worker};
-
-/// TCP does not slow down an adopted client, so one that sends more at once is released. A value of 64 KB fits.
-const UPLOAD_BYTES_MAX: usize = 65 << 10;
 
 fn is_of_transaction(command: &Command) -> bool {
     use Stateful::{Discard, Exec, Multi, Unwatch, Watch};
@@ -125,7 +122,7 @@ pub(in crate::event_loop) impl Worker {
     fn read_kind(&self, index: usize, read: &HandledRead<'_>, reason: DaemonReason) -> ReadKind {
         use DaemonReason::{ManyClients, NoFlow, NotAdopted};
         let client = &self.io.clients[index];
-        if read.bytes.len().max(client.need) > UPLOAD_BYTES_MAX {
+        if read.bytes.len().max(client.need) > TRIM_BYTES_MAX as usize {
             return ReadKind::Unfit;
         }
         // In a ring most writes may belong to other nodes, so they are no reason to adopt a client.

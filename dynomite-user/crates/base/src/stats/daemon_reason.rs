@@ -39,6 +39,6 @@ reasons! {
     OtherNode "other_node" "other nodes own these keys; a Redis Cluster client sends each key to its owner";
     Prefixes "prefixes" "the kernel cannot hold all of `read_consistency_by_prefix`; use fewer prefixes, and do not nest them";
     NoFlow "no_flow" "the kernel could not take these clients; see `kernel.flows_max` and the node's log";
-    NotAdopted "not_adopted" "the kernel takes a connection after 16 simple reads; keep connections open, and values below 64 KB";
+    NotAdopted "not_adopted" "the kernel takes a connection after 16 simple reads; keep connections open, and values below 60 KB";
     Order "order" "an earlier write or reply was still under way, or the datastore was slow";
 }
