@@ -5,6 +5,7 @@ mod backup;
 mod bullmq;
 mod cluster;
 mod distance;
+mod django;
 mod encryption;
 mod growth;
 mod growth_by_key;
@@ -153,6 +154,8 @@ enum Benchmark {
     Bullmq,
     /// The node with and without the fast path in the kernel
     Kernel,
+    /// Django's cache in three racks with and without the fast path: the kernel's share, and the latency
+    Django,
     /// Clients on the node's own kernel, with and without the local route
     Local,
     /// The local route with redis-benchmark and, if it is on PATH, memtier_benchmark
@@ -201,6 +204,7 @@ fn main() -> Result<()> {
         Benchmark::Memcached => memcached::run(&args),
         Benchmark::Bullmq => bullmq::run(&args),
         Benchmark::Kernel => kernel::run(&args),
+        Benchmark::Django => django::run(&args),
         Benchmark::Local => local::run(&args),
         Benchmark::Tools => tools::run(&args),
         Benchmark::Shortcut => shortcut::run(&args),

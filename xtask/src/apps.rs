@@ -39,7 +39,7 @@ fn redis() -> Result<PathBuf> {
     Ok(conda::newer_redis()?.join("bin"))
 }
 
-fn python_packages() -> Result<PathBuf> {
+pub fn python_packages() -> Result<PathBuf> {
     conda::python()?;
     let requirements = source("python/requirements.txt");
     setup::install_once("apps-python", &fs::read_to_string(&requirements)?, |place| {

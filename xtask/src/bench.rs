@@ -4,7 +4,7 @@
 use anyhow::Result;
 
 use crate::setup::{clients, system, unpacked};
-use crate::{build, setup, shell, test};
+use crate::{apps, build, setup, shell, test};
 
 #[derive(clap::Args)]
 #[command(disable_help_flag = true)]
@@ -23,6 +23,7 @@ pub fn run(args: Args) -> Result<()> {
     }
     match args.rest.first().map(String::as_str) {
         Some("bullmq") => clients::for_node()?,
+        Some("django") => _ = apps::python_packages()?,
         Some("memcached") => _ = setup::newer_memcached()?,
         _ => {}
     }

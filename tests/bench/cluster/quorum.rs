@@ -95,6 +95,7 @@ pub fn start_from_init(args: &Args, directory: &Path, lines: &[&str]) -> Result<
     for line in lines {
         let option = line.split(':').next().unwrap_or_default();
         if !args.conf.iter().any(|given| given.starts_with(option)) {
+            shape.lines.retain(|given| given.split(':').next() != Some(option));
             shape = shape.line(line);
         }
     }
