@@ -43,6 +43,12 @@ fn script(page: &str) -> String {
 /// Runs the pages in one shell. It has a network of its own and no privileges, and its processes end with it.
 #[track_caller]
 fn follow(preparation: &str, pages: &[&str]) {
+    follow_with(&["--map-root-user"], preparation, pages);
+}
+
+/// `options` are further ones of `unshare`.
+#[track_caller]
+fn follow_with(options: &[&str], preparation: &str, pages: &[&str]) {
     if ["unshare", "ip", "redis-server", "redis-cli", "curl"].iter().any(|program| need(program).is_none()) {
         return;
     }
@@ -52,7 +58,7 @@ fn follow(preparation: &str, pages: &[&str]) {
     let terminal = r#"PATH=$PWD:$PATH:/usr/sbin; ip link set lo up; redis-cli() { command redis-cli --no-raw "$@"; }"#;
     let steps: String = pages.iter().map(|page| script(page)).collect();
     let mut shell = Command::new("unshare");
-    shell.args(["--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc", "bash", "-exc"]);
+    shell.args(options).args(["--net", "--pid", "--kill-child", "--mount-proc", "bash", "-exc"]);
     shell.arg(format!("cd \"$0\"\n{terminal}\n{preparation}\n{steps}")).arg(directory.path());
     let mut shell = Process::start(&shell, &directory.path().join("log")).expect("unshare starts");
     // The longest page takes 100 s on two busy cores.
@@ -63,6 +69,16 @@ fn follow(preparation: &str, pages: &[&str]) {
 #[test]
 fn the_session_of_the_readme_works() {
     follow("redis-server --port 22122 --daemonize yes; dynomite -d -o node.log", &["README.md"]);
+}
+
+#[test]
+fn the_tour_of_the_fast_path_works() {
+    if let Err(off) = dynomite_fastpath::probe::can_load() {
+        return dynomite_tests::need::skip(&off.to_string());
+    }
+    if need("setpriv").is_some() {
+        follow_with(&[], "", &["docs/ebpf-tour.md"]);
+    }
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! `cargo xtask run`: starts one node in front of one datastore, ready to use. Ctrl-C stops everything that it started.
 
+mod fast_path;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -57,6 +59,7 @@ pub fn run(args: Args) -> Result<()> {
     children.start("the node", &node)?;
     until_it_answers(&pool.listen, &mut children)?;
     greet(&args.conf, &pool, &datastore);
+    println!("\n{}\nCtrl-C ends it.\n", fast_path::describe(&binary, &args.conf, &pool));
     if !args.debug && !args.release {
         println!("This build is not optimized. To measure speed, use `cargo xtask run --release`.\n");
     }
@@ -164,7 +167,7 @@ fn greet(conf: &Path, pool: &Pool, datastore: &Datastore) {
         (_, false) => talk(&host, port, "PING\\r\\nSET greeting hello\\r\\nGET greeting\\r\\nQUIT"),
         (_, true) => talk(&host, port, "set greeting 0 0 5\\r\\nhello\\r\\nget greeting\\r\\nquit"),
     }
-    println!("  curl http://{stats_host}:{stats_port}/info\n\nCtrl-C ends it.\n");
+    println!("  curl http://{stats_host}:{stats_port}/info");
 }
 
 fn talk(host: &str, port: u16, say: &str) {
