@@ -3,9 +3,9 @@
 use std::fs;
 
 use dynomite_tests::resp::words;
-use dynomite_tests::{Client, Cluster, Random, Shape, Value, random, until};
+use dynomite_tests::{Client, Random, Shape, Value, random};
 
-use crate::{FORCED, count, real_or_emulated, taken_in, verdicts};
+use crate::{count, real_or_emulated, taken_in, verdicts};
 
 const USERS: &str = "user default on nopass ~* +@all\nuser app on >p ~app:* +@all\nuser reader on >p ~* +@read\n";
 
@@ -25,15 +25,30 @@ fn pipeline(client: &mut Client, number: usize) {
     }
 }
 
+/// Sends a transaction in one piece, as `pipeline()` of redis-py does.
+fn transaction(client: &mut Client, number: usize) {
+    if number.is_multiple_of(100) {
+        client.send(&["MULTI", "INCR app:n", "EXPIRE app:n 60", "EXEC"].map(words).concat());
+        assert_eq!([(); 3].map(|()| client.line()), ["+OK", "+QUEUED", "+QUEUED"]);
+        assert!(matches!(client.reply(), Value::Array(replies) if replies.len() == 2));
+    }
+}
+
+fn stepwise_transaction(client: &mut Client, number: usize) {
+    if number.is_multiple_of(100) {
+        for (line, reply) in [("WATCH app:none", "OK"), ("MULTI", "OK"), ("GET app:none", "QUEUED")] {
+            assert_eq!(client.ask(line).text(), reply);
+        }
+        assert_eq!(client.ask("EXEC"), Value::Array(vec![Value::Null]));
+    }
+}
+
 fn check(shape: Shape, rows: &[(&str, &str, Other)]) {
     let (_alone, users) = (crate::alone(), tempfile::NamedTempFile::new().expect("a file"));
     fs::write(&users, USERS).expect("written");
     let shape = shape.line(&format!("acl_file: {}", users.path().display()));
-    let (Some(_), Some(mut cluster)) = (crate::cgroup(), Cluster::start(shape)) else { return };
-    cluster.members[0].node.settings.lines.push(FORCED.to_owned());
-    cluster.members[0].node.restart();
+    let Some(cluster) = crate::cluster(shape) else { return };
     cluster.until_led();
-    until("the fast path is on", || cluster.members[0].node.try_stat("route_on") == Some(1));
     let (node, mut random) = (&cluster.members[0].node, Random::from_seed(random::seed()));
     let is_own = |key: &String| cluster.owners(key)[0] == 0;
     for (traffic, user, other) in rows {
@@ -87,4 +102,21 @@ fn the_kernel_serves_a_prefix_at_dc_one_and_no_other_key() {
         ("a user with ~app:*", "app", |_, _| {}),
     ];
     check(lines.into_iter().fold(Shape::log(1, 2, 1), Shape::line), &rows);
+}
+
+#[test]
+fn transactions_and_uploads_leave_a_flow_in_place() {
+    let rows: [(&str, &str, Other); 3] = [
+        ("transactions", "default", transaction),
+        ("transactions, one request at a time", "default", stepwise_transaction),
+        ("writes of 50 KB", "default", |client, number| write(client, number, 50_000)),
+    ];
+    check(Shape::log(1, 2, 1).line("write_consistency: dc_quorum"), &rows);
+}
+
+#[test]
+fn the_kernel_serves_all_keys_but_those_of_a_prefix_at_a_quorum_level() {
+    let lock: Other = |client, _| assert_eq!(client.ask("GET app:lock:1"), Value::Null);
+    let rows = [("quorum reads", "default", lock), ("a user with ~app:*", "app", lock)];
+    check(Shape::log(1, 2, 1).line("read_consistency_by_prefix: ['app:lock:=dc_quorum']"), &rows);
 }
