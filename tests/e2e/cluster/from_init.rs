@@ -3,7 +3,7 @@
 
 use dynomite_tests::{Cluster, Value};
 
-use super::{blocking, caching, databases, log, log_clients, log_scans, order, transactions, whole};
+use super::{blocking, caching, databases, log, log_clients, log_scans, log_scripts, order, transactions, whole};
 use crate::{clients, monitor, sentinel};
 
 fn run(checks: &[fn(&Cluster)]) {
@@ -40,6 +40,7 @@ fn messages_discovery_and_caches_work() {
     run(&[
         |cluster| monitor::check(&cluster.members[0].node),
         transactions::check_messages,
+        log_scripts::check_messages,
         sentinel::check_discovery,
         caching::check_own_writes_expiry_and_flushes,
         caching::check_redirection,

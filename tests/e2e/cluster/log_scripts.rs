@@ -178,3 +178,26 @@ fn a_long_script_runs_once_at_a_quorum_level() {
     }
     cluster.until_equal();
 }
+
+/// Each node runs scripts in each shard. A duplicate would arrive in place of the next message.
+pub fn check_messages(cluster: &Cluster) {
+    let script = "redis.call('INCR', KEYS[1]) redis.call('PUBLISH', 'unlocked', ARGV[1]) return ARGV[1]";
+    let mut subscribers: Vec<_> = (0..cluster.members.len()).map(|member| cluster.client(member)).collect();
+    for subscriber in &mut subscribers {
+        subscriber.ask("SUBSCRIBE unlocked");
+    }
+    for member in 0..cluster.members.len() {
+        let mut client = cluster.client(member);
+        for number in 0..8 {
+            let (key, text) = (format!("lock{number}"), format!("{member}/{number}"));
+            let eval = request(["EVAL", script, "1", &key, &text]);
+            client.send(&[eval.clone(), request(["MULTI"]), eval, request(["EXEC"])].concat());
+            let replies = [(); 4].map(|()| client.reply());
+            assert_eq!(replies[0].text(), text);
+            assert_eq!(replies[3].elements(), &replies[..1]);
+            for subscriber in &mut subscribers {
+                assert_eq!([(); 2].map(|()| subscriber.reply().elements()[2].text()), [text.as_str(); 2]);
+            }
+        }
+    }
+}

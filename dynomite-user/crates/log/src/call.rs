@@ -180,6 +180,9 @@ impl Guard {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replies {
     /// One reply in RESP for each request. See `memcached::reply_for_client`.
+    ///
+    /// If the cluster has several shards, the PUBLISH commands of the call's scripts follow the last reply. Earlier releases
+    /// ignore them.
     pub frames: Bytes,
     pub guards: Vec<Guard>,
     /// The datastore of the client's node lacks these writes until a barrier at `Level::One` has ended.

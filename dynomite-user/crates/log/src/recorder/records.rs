@@ -33,6 +33,8 @@ pub struct Written {
     pub unknown: Vec<Vec<u8>>,
     /// The positions of the effects that have changed nothing.
     pub unchanged: Vec<Range<usize>>,
+    /// The PUBLISH and SPUBLISH commands.
+    pub messages: Vec<u8>,
 }
 
 /// Appends the effects of recorded writes. Their scripts have begun in the database `first`.
@@ -66,6 +68,9 @@ pub fn write_effects(records: &[Value<'_>], first: Database, evicting: Option<Ev
                 let numbers = [2, 3].map(|at| list(later(at)).iter().filter_map(integer).collect());
                 let removed = list(later(4)).iter().map(|end| list(end).iter().filter_map(text).collect()).collect();
                 is_in_table = true;
+                if form == Form::Message {
+                    written.messages.extend_from_slice(request.frame);
+                }
                 let execution = Execution { request, form, reply: &reply, probes, deadline, dump, numbers, removed };
                 let (start, is_unchanged) = (out.len(), unchanged::is_certain(&execution));
                 // Only an image has the last digits of a deadline that is hundreds of millennia away.

@@ -143,6 +143,9 @@ impl Gather {
                 Reply::Refused => out.append(&mut error(SEVERAL_SHARDS)),
             }
         }
+        for messages in frames {
+            out.extend_from_slice(messages.0);
+        }
         let is_unapplied = outcomes.iter().flatten().any(|replies| replies.is_unapplied);
         let last_writes = outcomes.into_iter().flatten().flat_map(|replies| replies.last_writes).collect();
         Ok(Replies { is_unapplied, last_writes, ..Replies::of(out) })

@@ -249,6 +249,7 @@ impl Replica {
             out.clear();
             let (recorded_before, mut lacks_script) = (recorded, false);
             let (mut guards, mut aborted) = (Vec::new(), None);
+            let mut messages = Vec::new();
             let (database, frames) = (running.job.call.database(), &running.job.call.frames[..]);
             for planned in &running.requests {
                 let (start, mut unchanged) = (effects.len(), Vec::new());
@@ -295,6 +296,7 @@ impl Replica {
                             self.mark_dirty(name, Trouble::Differs, cx);
                         }
                         unchanged = written.unchanged;
+                        messages.extend(written.messages);
                     }
                     Planned::Flush(commands, databases) => {
                         let errors: Vec<_> = replies.take(*commands).filter(|reply| reply.starts_with(b"-")).collect();
@@ -336,6 +338,10 @@ impl Replica {
                 if effects.len() > start && !(cx.watches.is_empty() && cx.waiters.is_empty()) {
                     watching::on_executed(effects, start, &unchanged, cx);
                 }
+            }
+            // The replicas publish the messages when they apply the entry, and the client's node tells the other shards.
+            if !messages.is_empty() && cx.tokens.ranges() != [(0, u32::MAX)] {
+                out.append(&mut messages);
             }
             // A script that has written may return any error itself.
             if lacks_script && running.is_repeatable && running.is_awaited && recorded == recorded_before {

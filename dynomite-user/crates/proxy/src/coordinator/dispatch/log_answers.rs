@@ -1,6 +1,5 @@
 //! Passes the answers of the log's writer to the requests of each call.
 
-use bytes::Bytes;
 use dynomite_base::{Moment, StageTimes, Stat};
 use dynomite_log::Frames;
 use dynomite_log::call::{self, Level, Outcome, Replies};
@@ -145,11 +144,17 @@ impl Coordinator {
             let reply = within(reply_bytes_max, reply, Protocol::Resp);
             match self.flight.tickets.get(ticket).map(|entry| &entry.work) {
                 Some(Work::Transaction(_)) => {
-                    self.publish_to_other_shards(&run.call.frames, run, reply, now, effects);
+                    // A transaction with a message has a closed run of its own.
+                    if run.is_closed && transaction::is_executed(reply.frame) {
+                        self.publish_to_other_shards(&run.call.frames, run, now, effects);
+                    }
                     self.on_stateful_reply(ticket, reply, now, effects);
                 }
                 _ => self.close(ticket, reply, now, effects),
             }
+        }
+        if !rest.is_empty() {
+            self.publish_to_other_shards(rest, run, now, effects);
         }
     }
 
@@ -176,17 +181,9 @@ impl Coordinator {
         true
     }
 
-    /// The replicas of a transaction's shard publish its messages when they apply it.
-    fn publish_to_other_shards(
-        &mut self,
-        frames: &Bytes,
-        run: &Run,
-        reply: Reply<'_>,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) {
-        // A transaction with a message has a closed run of its own.
-        if !run.is_closed || self.shards().count() == 1 || !transaction::is_executed(reply.frame) {
+    /// Sends the messages among `frames` to the nodes outside the run's shard. Its replicas find them in the log.
+    fn publish_to_other_shards(&mut self, frames: &[u8], run: &Run, now: Moment, effects: &mut impl Effects) {
+        if self.shards().count() == 1 {
             return;
         }
         let token = run.tokens.ranges().first().map(|(first, _)| Token(*first));
