@@ -104,3 +104,15 @@ fn verbosity_is_passed_on() {
     assert_eq!(node.client().memcache("verbosity 1"), "OK\r\n");
     assert!(datastore.client().memcache("stats settings").contains("STAT verbosity 1\r\n"));
 }
+
+#[test]
+fn a_binary_client_and_the_operator_learn_why_it_is_refused() {
+    let node = Node::start(NodeOptions::embedded(Kind::Memcached));
+    let mut client = node.client();
+    client.send(b"\x80\x0b\0\0\0\0\0\0\0\0\0\0abcd\0\0\0\0\0\0\0\0");
+    let header = client.bytes(24);
+    assert_eq!((&header[..8], &header[12..16]), (&b"\x81\x0b\0\0\0\0\0\x81"[..], &b"abcd"[..]));
+    let reason = String::from_utf8(client.rest()).unwrap();
+    assert_eq!(reason.len(), usize::from(header[11]));
+    until("the node logs the reason", || node.log().contains(&format!("is refused: {reason}")));
+}

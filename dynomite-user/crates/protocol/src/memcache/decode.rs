@@ -6,10 +6,10 @@
 //! exactly one reply. A request that could violate this, such as one with a bad number before a data block, is answered
 //! here.
 
-use super::KEY_BYTES_MAX;
 use super::commands::{self, Form, MemcacheCommand};
 use super::line::{Words, signed, unsigned, word_len};
 use super::tokens::{KeyWord, LineTokens};
+use super::{KEY_BYTES_MAX, binary};
 use crate::Protocol;
 use crate::commands::Routing;
 use crate::request::{Decoded, Limits, Request};
@@ -37,9 +37,6 @@ const STORE_FLAGS_MAX: usize = 16;
 const DATA_BYTES_MAX: u64 = i32::MAX as u64 - 2;
 /// memcached closes the connection after a longer line, unless it is a list of keys for `get` or `gets`.
 const LINE_BYTES_MAX: usize = 2048;
-/// First byte of a connection in memcached's binary protocol.
-const BINARY: u8 = 0x80;
-const NO_BINARY: &[u8] = b"CLIENT_ERROR the binary protocol is not served\r\n";
 const DATA_END: &[u8] = b"\r\n";
 
 /// Decodes requests at the start of an inbox. Each byte of an incomplete line is read only once.
@@ -99,10 +96,10 @@ impl Decoder {
 
     pub fn decode<'a>(&'a mut self, inbox: &'a [u8], limits: &Limits) -> Decoded<'a> {
         if !self.is_text && !inbox.is_empty() {
-            self.is_text = true;
-            if inbox[0] == BINARY {
-                return Decoded::Broken { error: NO_BINARY.to_vec() };
+            if inbox[0] == binary::REQUEST {
+                return binary::refuse(inbox);
             }
+            self.is_text = true;
         }
         match self.state {
             DecoderState::Line { searched: 0 } => {

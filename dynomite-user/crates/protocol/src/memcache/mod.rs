@@ -4,6 +4,7 @@
 //! `pairing` (checks that it belongs to the request) → `quiet` (decides whether the client gets the reply). Reads of
 //! several keys pass `merge` in both directions.
 
+pub mod binary;
 pub mod commands;
 pub mod decode;
 pub mod merge;

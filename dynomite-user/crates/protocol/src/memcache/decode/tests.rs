@@ -231,7 +231,8 @@ fn the_binary_protocol_is_refused() {
         assert_eq!(transcript(sent, &[], &Limits::default()), found, "{}", sent.escape_ascii());
         assert_eq!(transcript(sent, &[0, 1], &Limits::default()), found, "{}", sent.escape_ascii());
     };
-    check(b"\x80\x0b\0\0\0\0", &["broken: CLIENT_ERROR the binary protocol is not served\\r\\n"]);
+    let header = b"\x81\x0b\0\0\0\0\0\x81\0\0\0\x4dabcd\0\0\0\0\0\0\0\0".escape_ascii();
+    check(b"\x80\x0b\0\0\0\0\0\0\0\0\0\0abcd12345678", &[&format!("broken: {header}{}", binary::REASON)]);
     check(b"mn\r\n\x80\r\n", &["mn - of 1: mn|", "ERROR"]);
     check(b"get a\r\n\x80\r\n", &["get a of 2: get a|", "ERROR"]);
 }

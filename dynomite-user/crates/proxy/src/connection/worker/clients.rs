@@ -4,6 +4,7 @@
 use std::io;
 
 use dynomite_base::{Histogram, Stat};
+use dynomite_protocol::memcache::binary;
 use dynomite_protocol::resp::session::Totals;
 use dynomite_protocol::{Decoded, Limits, Routing};
 
@@ -270,6 +271,10 @@ impl<H: Host> Worker<H> {
                     self.coordinator.close_when_answered(id, &mut self.io);
                     if let Some(client) = self.io.clients.get_mut(index) {
                         client.closes_as = Stat::client_err;
+                        if binary::is_refusal(&error) {
+                            let from = client.stream.peer_name();
+                            self.io.limited_log.handshake_failed("client", &from, &binary::REASON, self.io.now);
+                        }
                     }
                     done = bytes.len();
                 }
