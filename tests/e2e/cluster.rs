@@ -45,6 +45,7 @@ mod log_sizes;
 mod log_stream_ids;
 mod log_troubles;
 mod mixed_versions;
+mod modules;
 mod one_rack;
 mod order;
 mod overload;

@@ -305,6 +305,10 @@ pub enum Needs {
     OneOwner,
     /// No other node: the command has no keys, and may use any.
     OneNode,
+    /// No other node: the command changes something that no dump of its keys restores, such as a search index.
+    NoReplication,
+    /// A datastore with all keys: the command reads a search index.
+    AllKeys,
     /// No other database among its options (COPY … DB n).
     OneDatabase,
     /// Another node as its sender: this form of a request is only used between nodes.

@@ -47,6 +47,8 @@ pub enum Form {
     Claim,
     AutoClaim,
     JsonSetMany,
+    /// TS.ADD and TS.MADD. The reply has the time of each sample, which the datastore chooses for `*`.
+    Samples,
     /// The effect is the value of the key at this position afterwards, or is `derived`.
     Result(u8),
     /// The effects are the values of the keys that have changed. This form is right for every write.
@@ -86,7 +88,8 @@ pub const FORMS: &[(Form, &str)] = &[
          zincrby xack xdel xgroup xsetid xtrim geoadd pfadd \
          json.arrappend json.arrinsert json.arrpop json.arrtrim json.clear json.del json.forget json.merge \
          json.numincrby json.nummultby json.set json.strappend json.toggle \
-         xackdel xdelex xnack ardel ardelrange arinsert armset arring arseek arset vadd vrem vsetattr"),
+         xackdel xdelex xnack ardel ardelrange arinsert armset arring arseek arset vadd vrem vsetattr \
+         bf.add bf.madd bf.insert cf.add cf.addnx cf.insert cf.insertnx cf.del cms.incrby ts.del"),
     (Form::RemoveRange, "ltrim zremrangebylex zremrangebyrank zremrangebyscore"),
     (Form::RemoveValue, "lrem"),
     (Form::MoveMember, "smove"),
@@ -96,6 +99,7 @@ pub const FORMS: &[(Form, &str)] = &[
     (Form::Claim, "xclaim"),
     (Form::AutoClaim, "xautoclaim"),
     (Form::JsonSetMany, "json.mset"),
+    (Form::Samples, "ts.add ts.madd"),
     (Form::Result(2), "copy bitop"),
     (Form::Stored, "sort georadius georadiusbymember"),
     (Form::Rename, "rename renamenx"),
@@ -327,6 +331,7 @@ impl Execution<'_> {
                     self.head(Kind::Other, set[0]).write_words(&[b"JSON.SET", set[0], set[1], set[2]], out);
                 }
             }
+            Form::Samples => self.write_samples(&words, out),
             Form::Result(_) | Form::Stored | Form::Rename => {
                 let After::Value(result) = self.form.after(self.request) else { return Some(()) };
                 let deadline = self.deadline?;
@@ -345,6 +350,21 @@ impl Execution<'_> {
             _ => streams::write_effects(self, &words, out)?,
         }
         Some(())
+    }
+
+    fn write_samples(&mut self, words: &[&[u8]], out: &mut Vec<u8>) {
+        let reply = Value::of(self.reply);
+        let (times, width) = match &reply {
+            Value::List(times) => (&times[..], 3),
+            time => (std::slice::from_ref(time), words.len()),
+        };
+        for (sample, time) in words[1..].chunks(width).zip(times) {
+            // A sample that TS.MADD has refused has an error instead of its time.
+            let (&[key, given, ref rest @ ..], Some(time)) = (sample, time.integer()) else { continue };
+            let chosen = time.to_string();
+            let time = if given == b"*" { chosen.as_bytes() } else { given };
+            self.head(Kind::Other, key).write_words(&[&[words[0], key, time], rest].concat(), out);
+        }
     }
 
     fn write_pop(&mut self, from: PopFrom, words: &[&[u8]], out: &mut Vec<u8>) {

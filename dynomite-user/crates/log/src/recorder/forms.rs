@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use dynomite_protocol::resp::commands::COMMANDS;
-use dynomite_protocol::resp::options;
+use dynomite_protocol::resp::{learned, options};
 use dynomite_protocol::{Command, Flags, Keys, Kind};
 
 use crate::effect::derived;
@@ -36,6 +36,7 @@ static TABLE: LazyLock<BTreeMap<&[u8], String>> = LazyLock::new(|| {
     }
     // These write past the database that is replicated.
     forms.extend(["move", "swapdb", "migrate", "flushall"].map(|name| (name, *b"x-")));
+    forms.extend(learned::UNREPLICATED.split(' ').map(|name| (name, *b"x-")));
     forms.insert("select", *b"s-");
     let with_options = |(name, [before, after]): (&'static str, [u8; 2])| {
         let syntax = options::TABLE.iter().find(|syntax| syntax.name == name);

@@ -32,6 +32,11 @@ static HELLO: Mutex<Vec<u8>> = Mutex::new(Vec::new());
 const BLOCKS: Routing = Routing::Refused("Not served by Dynomite, which does not know how this command blocks");
 const HIDES_KEYS: Routing = Routing::Refused("Not served by Dynomite, which cannot find the keys of this command");
 
+/// The writes of modules whose results are not in the dumps of their keys. Some versions declare the name of a search index
+/// as a key, and RESTORE drops the compaction rules of a time series.
+pub const UNREPLICATED: &str = "ft.create ft.alter ft.drop ft.dropindex ft.add ft.del ft.aliasadd ft.aliasdel \
+    ft.aliasupdate ft.dictadd ft.dictdel ft.synadd ft.synupdate ts.createrule ts.deleterule";
+
 pub fn rows() -> impl Iterator<Item = &'static Command> {
     ROWS.iter().map_while(OnceLock::get).map(|row| &row.command)
 }
@@ -105,11 +110,16 @@ fn describe(name: String, entry: &[&[u8]], verb: Verb) -> Option<Learned> {
     let keys = specs.iter().map(|spec| keys_of(spec)).collect::<Option<Vec<_>>>().and_then(|keys| join(&keys));
     let (name, is_write) = (&*name.leak(), has("write"));
     let row = |keys| if is_write { Command::write(name, arity, keys) } else { Command::read(name, arity, keys) };
+    // The suggestions of the search module are ordinary keys.
+    let uses_index = name.trim_start_matches('_').starts_with("ft.") && !name.contains(".sug");
+    let is_unreplicated = uses_index && is_write || UNREPLICATED.split(' ').any(|one| one == name);
     let command = match keys.filter(|_| !has("incomplete")) {
         _ if has("blocking") => row(Keys::None).routing(BLOCKS),
+        _ if is_unreplicated => row(keys.unwrap_or(Keys::None)).routing(Routing::Local).needs(Needs::NoReplication),
         None => row(Keys::None).routing(HIDES_KEYS),
         Some(Keys::None) => row(Keys::None).routing(Routing::Local).needs(Needs::OneNode),
         Some(keys) if is_write => row(keys).led(Replay::Result),
+        Some(keys) if uses_index => row(keys).routing(Routing::OwnRack).needs(Needs::AllKeys),
         // The reply may be random, or depend on the history of a replica.
         Some(keys) => row(keys).routing(Routing::OwnRack),
     };

@@ -24,8 +24,13 @@ impl Coordinator {
                 "Dynomite: the patterns of '{name}' may name keys of other nodes; a hash_tag in the key and in front of the * \
                  keeps them together"
             )),
-            Needs::OneNode if self.topology.is_alone() => None,
+            Needs::OneNode | Needs::NoReplication if self.topology.is_alone() => None,
             Needs::OneNode => Some(format!("Dynomite: '{name}' names no key, so only a single node serves it")),
+            Needs::NoReplication => Some(format!(
+                "Dynomite: '{name}' changes an index or a rule that is not replicated, so only a single node serves it"
+            )),
+            Needs::AllKeys if self.topology.has_single_node_racks() => None,
+            Needs::AllKeys => Some(format!("Dynomite: '{name}' would miss the keys of the rack's other nodes")),
             Needs::OneDatabase => {
                 let mut options = request.arguments().skip(3).skip_while(|word| !word.eq_ignore_ascii_case(b"db"));
                 // The datastore refuses what is no number.
