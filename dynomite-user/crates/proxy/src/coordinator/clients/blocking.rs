@@ -209,8 +209,10 @@ impl Coordinator {
     ) -> Result<SmallVec<[Target; 4]>, String> {
         let name = request.command.name;
         let Some(token) = request.key.map(|key| self.token(key)) else {
+            // Redisson probes for WAITAOF before its first lock, and does without it only after these words.
+            let prefix = if name == "waitaof" { "unknown command 'waitaof'. " } else { "" };
             return Err(format!(
-                "Dynomite: '{name}' is not served in a cluster, where the consistency level says how many replicas must answer"
+                "{prefix}Dynomite: '{name}' is not served in a cluster, where the consistency level says how many replicas must answer"
             ));
         };
         let (_, owners) = together(&self.topology, request.keys().map(|key| self.token(key)), Reach::All);
@@ -469,6 +471,7 @@ mod tests {
                    and so does a common prefix in the hash_prefixes of a new cluster";
         assert_eq!(client.ask("blpop foo bar 0"), why);
         assert!(client.ask("wait 1 0").starts_with("=-ERR Dynomite: 'wait' is not served in a cluster"));
+        assert!(client.ask("waitaof 0 0 0").starts_with("=-ERR unknown command 'waitaof'. Dynomite: "));
         let mut client = Dialogue::new(TOPOLOGY, ConsistencyLevel::DcOne);
         client.recorder.c_nodes = vec![2];
         assert_eq!(client.ask("blpop foo 0"), "at 0: blpop foo 0", "the leader is a C node");
