@@ -194,7 +194,7 @@ pub(super) impl Worker {
                 Ok(ControlMessage::Settings(settings)) => self.set_settings(*settings),
                 Ok(ControlMessage::Answers(answers)) => self.on_answers(answers.into_iter()),
                 Ok(ControlMessage::Monitored(line)) => self.coordinator.on_monitored(&line, &mut self.io),
-                Ok(ControlMessage::Cache(news)) => self.coordinator.on_cache_news(&news, &mut self.io),
+                Ok(ControlMessage::Cache(news)) => self.coordinator.on_cache_news(&news, self.io.now, &mut self.io),
                 Ok(ControlMessage::Kernel(handle)) => self.set_fast_path(handle),
                 Err(TryRecvError::Empty) => return,
                 Err(TryRecvError::Disconnected) => {

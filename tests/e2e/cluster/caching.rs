@@ -235,6 +235,49 @@ pub fn check_own_writes_expiry_and_flushes(cluster: &Cluster) {
     }
 }
 
+const INCREMENT: &str = "EVAL return(redis.call('INCR',KEYS[1])) 1";
+
+pub fn check_invalidation_precedes_reply(cluster: &Cluster) {
+    for (options, write) in [("", INCREMENT), ("bcast", INCREMENT), ("bcast", "INCR")] {
+        let mut caching = Caching::new(cluster.client(0), options);
+        for key in keys().map(|key| format!("early:{key}")) {
+            let before = caching.get(&key).parse().unwrap_or(0);
+            assert_eq!(caching.ask(&format!("{write} {key}")), Value::Integer(before + 1));
+            assert!(!caching.cache.contains_key(&key), "{options}: {write} {key}");
+        }
+    }
+}
+
+/// The holder of a lock renews it after each invalidation, so it must hear of the writes of others, and not of its own.
+pub fn check_no_loop(cluster: &Cluster) {
+    let mut other = cluster.client(3);
+    for (at, (options, write)) in
+        [("noloop", INCREMENT), ("noloop", "INCR"), ("bcast noloop", INCREMENT)].into_iter().enumerate()
+    {
+        let mut caching = Caching::new(cluster.client(at), options);
+        for key in keys().take(4).map(|key| format!("{{{key}}}{at}")) {
+            let (write, end) = (format!("{write} {key}"), format!("{key}:end"));
+            until("the client writes without an invalidation", || {
+                caching.heard.clear();
+                caching.ask(&format!("MGET {key} {end}"));
+                for _ in 0..3 {
+                    assert!(caching.ask(&write).integer().is_some());
+                }
+                // The same datastore reports both keys, in the order of their writes.
+                other.ask(&format!("INCR {end}"));
+                !caching.until_heard(&end).contains(&key)
+            });
+            for _ in 0..5 {
+                caching.ask(&format!("GET {key}"));
+                other.send(&words(&format!("INCR {key}")));
+                caching.ask(&write);
+                assert!(other.reply().integer().is_some());
+                caching.until_heard(&key);
+            }
+        }
+    }
+}
+
 #[test]
 fn a_client_with_resp2_hears_on_another_connection() {
     let Some(cluster) = start(Shape::log(1, 2, 1).line("workers: 4")) else { return };

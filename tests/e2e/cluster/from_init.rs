@@ -45,6 +45,8 @@ fn messages_discovery_and_caches_work() {
         caching::check_own_writes_expiry_and_flushes,
         caching::check_redirection,
         |cluster| caching::check_counters(cluster, 1),
+        caching::check_invalidation_precedes_reply,
+        caching::check_no_loop,
     ]);
 }
 

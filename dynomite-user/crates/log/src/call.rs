@@ -172,6 +172,11 @@ impl Guard {
         (self.table == DELETIONS).then_some(self.since)
     }
 
+    /// Returns true if the key was not written between two WATCHes. Earlier releases give no two guards the same version.
+    pub fn has_version_of(&self, other: &Guard) -> bool {
+        (self.table, self.since, &self.key) == (other.table, other.since, &other.key)
+    }
+
     pub fn key(&self) -> &[u8] {
         Database::of_name(&self.key).1
     }

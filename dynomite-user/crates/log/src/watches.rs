@@ -51,7 +51,8 @@ impl Watches {
         }
         let one = self.keys.entry(key.clone()).or_insert(Watched { written: ticks - 1, watched: 0, is_absent });
         (one.is_absent, one.watched) = (is_absent && (one.is_absent || !one.has_valid_guard()), ticks);
-        Guard { key, table: self.id, since: ticks, expires: expires.map(|at| (at - MARGIN).0) }
+        // The guards of a key are equal until its next write, so they also serve as its version.
+        Guard { key, table: self.id, since: one.written + 1, expires: expires.map(|at| (at - MARGIN).0) }
     }
 
     /// Returns true if a change of the key would fail a transaction.

@@ -12,13 +12,17 @@ use std::collections::{BTreeMap, HashMap};
 
 use dynomite_base::{HostPort, Moment, Stat};
 use dynomite_protocol::resp::encode::Version;
+use dynomite_protocol::resp::session::Session;
 use dynomite_protocol::resp::{tracking, transaction};
 use dynomite_protocol::{Flags, Key, Kind, Request, Routing, Stateful};
 use dynomite_ring::{PeerId, Topology, snitch};
 use dynomite_state::caching::{CacheNews, ChangedKeys, Listener, ReportScope, Reporter};
 use smallvec::SmallVec;
 
+use crate::coordinator::clients::own_writes::{Action, OwnWrites};
 use crate::coordinator::clients::{ClientPhase, Requester, client_mut};
+use crate::coordinator::dispatch::logged::probes::ProbedCall;
+use crate::coordinator::run::in_flight::Ticket;
 use crate::coordinator::{Admission, ClientId, Coordinator, Effects};
 
 /// Beyond this memory for the keys that clients have read, they must forget an eighth of them.
@@ -39,6 +43,7 @@ pub(crate) struct ClientCaches {
     reports: HashMap<Reporter, bool>,
     /// All clients by their ids, since REDIRECT may name any of them.
     receivers: HashMap<u64, ClientId>,
+    pub probed_calls: HashMap<Ticket, ProbedCall>,
 }
 
 struct CachingClient {
@@ -48,6 +53,7 @@ struct CachingClient {
     reads_until: u64,
     /// Its CLIENT TRACKING waits until the nodes have been asked for their reports.
     is_waiting: bool,
+    own_writes: OwnWrites,
 }
 
 impl ClientCaches {
@@ -63,6 +69,18 @@ impl ClientCaches {
     pub fn disconnect(&mut self, id: u64) {
         self.receivers.remove(&id);
         self.end_tracking(id);
+    }
+
+    /// Returns true if the client hears of the key's next change.
+    pub fn tracks(&self, session: &Session, key: &[u8]) -> bool {
+        match session.tracking() {
+            Some(tracking) if tracking.is_broadcast => tracking.has_prefix_of(key),
+            _ => self.readers.get(key).is_some_and(|readers| readers.binary_search(&session.id()).is_ok()),
+        }
+    }
+
+    pub fn own_writes(&mut self, id: u64) -> Option<&mut OwnWrites> {
+        self.clients.get_mut(&id).map(|caching| &mut caching.own_writes)
     }
 
     fn end_tracking(&mut self, id: u64) {
@@ -118,6 +136,7 @@ impl Coordinator {
             listener: self.control.caching.listen(scope),
             reads_until: 0,
             is_waiting: false,
+            own_writes: OwnWrites::default(),
         };
         let caching = self.caches.clients.entry(state.session.id()).or_insert_with(new);
         let rack = self.topology.own_rack().filter(|peer| scope == ReportScope::Rack || *peer == PeerId::SELF);
@@ -154,6 +173,12 @@ impl Coordinator {
         if let Some(is_cached) = is_cached.filter(|_| is_permitted) {
             match executed {
                 Some(frames) => {
+                    transaction::each(&frames, |request| {
+                        // No probes show which keys a script in a transaction changes.
+                        if request.command.kind == Kind::Write && request.command.runs_script() {
+                            self.invalidate_own_write(client, request, effects);
+                        }
+                    });
                     transaction::each(&frames, |request| self.note_for_cache(client, request, is_cached, effects));
                 }
                 None => self.note_for_cache(client, request, is_cached, effects),
@@ -168,22 +193,33 @@ impl Coordinator {
         admission
     }
 
+    /// The report of a write may come after its reply, and the client would read the old value from its cache until then.
+    fn invalidate_own_write(&mut self, client: ClientId, request: &Request<'_>, effects: &mut impl Effects) {
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
+        let Some(tracking) = state.session.tracking().filter(|tracking| !tracking.is_no_loop) else { return };
+        let id = state.session.id();
+        if request.command.has(Flags::WRITES_ALL_KEYS) {
+            return self.invalidate(id, None, effects);
+        }
+        let mut keys: Vec<&[u8]> = request.keys().collect();
+        if !tracking.is_broadcast {
+            return self.invalidate_readers(&keys, effects);
+        }
+        keys.retain(|key| tracking.has_prefix_of(key));
+        if !keys.is_empty() {
+            self.invalidate(id, Some(&keys), effects);
+        }
+    }
+
     /// `is_cached`: the client may cache the reply.
     fn note_for_cache(&mut self, client: ClientId, request: &Request<'_>, is_cached: bool, effects: &mut impl Effects) {
         let (command, Some(state)) = (request.command, client_mut(&mut self.clients, client)) else { return };
         let (id, end, Some(tracking)) = (state.session.id(), state.reply_queue.end(), state.session.tracking()) else {
             return;
         };
-        let (is_broadcast, is_no_loop) = (tracking.is_broadcast, tracking.is_no_loop);
+        let is_broadcast = tracking.is_broadcast;
         if command.kind == Kind::Write && !command.runs_script() {
-            // The report would come behind the reply, and the client would not read its own write.
-            if !is_broadcast && !is_no_loop {
-                match command.has(Flags::WRITES_ALL_KEYS) {
-                    true => self.invalidate(id, None, effects),
-                    false => self.invalidate_readers(&request.keys().collect::<Vec<_>>(), effects),
-                }
-            }
-            return;
+            return self.invalidate_own_write(client, request, effects);
         }
         // A blocked client would hold up its invalidations.
         if !is_cached || request.key.is_none() || matches!(command.routing, Routing::Stateful(_)) {
@@ -207,7 +243,7 @@ impl Coordinator {
         }
     }
 
-    pub fn on_cache_news(&mut self, news: &CacheNews, effects: &mut impl Effects) {
+    pub fn on_cache_news(&mut self, news: &CacheNews, now: Moment, effects: &mut impl Effects) {
         match news {
             CacheNews::Reports(reporter, are_complete) => {
                 let before = match are_complete {
@@ -216,7 +252,7 @@ impl Coordinator {
                 };
                 self.on_reports(reporter, before == Some(true) || *are_complete == Some(true), effects);
             }
-            CacheNews::Changed(reporter, keys) => self.on_changed(reporter, keys, effects),
+            CacheNews::Changed(reporter, keys) => self.on_changed(reporter, keys, now, effects),
             CacheNews::Redirected(id, keys) => {
                 let Some(&client) = self.caches.receivers.get(id) else { return };
                 let Some(state) = client_mut(&mut self.clients, client) else { return };
@@ -268,25 +304,46 @@ impl Coordinator {
             .collect()
     }
 
-    fn on_changed(&mut self, reporter: &Reporter, keys: &ChangedKeys, effects: &mut impl Effects) {
+    fn on_changed(&mut self, reporter: &Reporter, keys: &ChangedKeys, now: Moment, effects: &mut impl Effects) {
         let listeners = self.listeners(reporter.is_none());
         let Some(keys) = borrowed(keys) else {
             (self.caches.readers, self.caches.bytes) = Default::default();
             return listeners.into_iter().for_each(|id| self.invalidate(id, None, effects));
         };
-        self.invalidate_readers(&keys, effects);
+        for key in &keys {
+            for id in self.caches.take_readers(key) {
+                match self.take_report(id, key, now) {
+                    Action::Invalidate => self.invalidate(id, Some(&[key]), effects),
+                    _ => self.caches.add_reader(key, id),
+                }
+            }
+        }
         for id in listeners {
             let Some(state) = client_mut(&mut self.clients, self.caches.clients[&id].client) else { continue };
             let Some(tracking) = state.session.tracking().filter(|tracking| tracking.is_broadcast) else { continue };
-            let heard: Vec<&[u8]> = keys
+            let mut heard: Vec<&[u8]> = keys
                 .iter()
                 .copied()
                 .filter(|key| tracking.has_prefix_of(key) && state.session.user().may_know_of(key))
                 .collect();
+            if tracking.is_no_loop {
+                heard.retain(|key| self.take_report(id, key, now) == Action::Invalidate);
+            }
             if !heard.is_empty() {
                 self.invalidate(id, Some(&heard), effects);
             }
         }
+    }
+
+    fn take_report(&mut self, id: u64, key: &[u8], now: Moment) -> Action {
+        let action = self.caches.own_writes(id).map_or(Action::Invalidate, |writes| writes.on_report(key, now));
+        self.start_check(id, key, action, now)
+    }
+
+    /// Starts the check that `action` asks for, if any. Returns the action that is left to the caller.
+    pub(crate) fn start_check(&mut self, id: u64, key: &[u8], action: Action, now: Moment) -> Action {
+        let (&Action::Check(number), Some(caching)) = (&action, self.caches.clients.get(&id)) else { return action };
+        if self.check_version(caching.client, key, number, now) { Action::Nothing } else { Action::Invalidate }
     }
 
     fn invalidate_readers(&mut self, keys: &[&[u8]], effects: &mut impl Effects) {
@@ -296,7 +353,18 @@ impl Coordinator {
     }
 
     /// Tells a client to forget these keys. `None` stands for all keys.
-    fn invalidate(&mut self, id: u64, keys: Option<&[&[u8]]>, effects: &mut impl Effects) {
+    pub(crate) fn invalidate(&mut self, id: u64, keys: Option<&[&[u8]]>, effects: &mut impl Effects) {
+        self.invalidate_before(u64::MAX, id, keys, effects);
+    }
+
+    /// The same, but no later than just before the reply at this position.
+    pub(crate) fn invalidate_before(
+        &mut self,
+        position: u64,
+        id: u64,
+        keys: Option<&[&[u8]]>,
+        effects: &mut impl Effects,
+    ) {
         let Some(&CachingClient { client, reads_until, .. }) = self.caches.clients.get(&id) else { return };
         let Some(state) = client_mut(&mut self.clients, client) else { return };
         let (version, Some(tracking)) = (state.session.version(), state.session.tracking()) else { return };
@@ -312,7 +380,7 @@ impl Coordinator {
         // A client that speaks RESP2 would take the message for a reply. Another node expects it.
         if version == Version::Resp3 || state.requester != Requester::Client {
             self.stats.add(Stat::cache_invalidations, u64::from(state.requester == Requester::Client));
-            state.reply_queue.push_behind(reads_until, client, message, effects);
+            state.reply_queue.push_behind(reads_until.min(position), client, message, effects);
         }
     }
 }

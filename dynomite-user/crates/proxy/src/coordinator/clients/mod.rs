@@ -11,6 +11,7 @@ pub(crate) mod levels;
 mod monitors;
 pub(crate) mod node_commands;
 pub(crate) mod operator_commands;
+pub(crate) mod own_writes;
 pub(crate) mod peer_requests;
 pub(crate) mod private;
 pub(crate) mod reply_queue;

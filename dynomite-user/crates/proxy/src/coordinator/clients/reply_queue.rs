@@ -119,10 +119,11 @@ impl ReplyQueue {
 
     /// Sends a message that is no reply, as soon as the replies before the position `end` are sent.
     pub(crate) fn push_behind(&mut self, end: u64, client: ClientId, message: Vec<u8>, effects: &mut impl Effects) {
-        match self.head >= end.min(self.end()) && self.pushes.is_empty() {
-            true => effects.push(client, &message),
-            false => self.pushes.push_back((end, message)),
+        if self.head >= end.min(self.end()) {
+            return effects.push(client, &message);
         }
+        let at = self.pushes.partition_point(|(other, _)| *other <= end);
+        self.pushes.insert(at, (end, message));
     }
 
     /// Frees the newest position, because its request will take another one.

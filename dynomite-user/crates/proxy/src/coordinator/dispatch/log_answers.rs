@@ -42,10 +42,13 @@ impl Coordinator {
     ) {
         let Some(group) = self.lanes.end(number, &outcome, now) else { return };
         let mut error = Vec::new();
-        let replies = outcome.unwrap_or_else(|failure| {
+        let mut replies = outcome.unwrap_or_else(|failure| {
             write_error(Protocol::Resp, failure.text(), &mut error);
             Replies::default()
         });
+        if group.runs[0].call.is_cached {
+            self.take_probes(group.runs[0].tickets[0], &mut replies, now, effects);
+        }
         self.stats.set_stages(replies.stages);
         let is_shared = group.runs.len() > 1;
         let mut rest = Frames(&replies.frames);

@@ -6,6 +6,7 @@
 
 mod barriers;
 pub(crate) mod deferred_messages;
+pub(crate) mod probes;
 mod read_window;
 pub(crate) mod scripts;
 mod transactions;
@@ -230,6 +231,9 @@ impl Coordinator {
         // The datastore gives these replies in RESP3 itself.
         let is_whole = command.has_own_types() && state.session.version() == Version::Resp3;
         let transform = if is_whole { ReplyTransform::AsIs } else { transform_of(request, &state.session) };
+        if state.session.tracking().is_some() && self.log_with_probes(client, request, (reply_to, transform), now) {
+            return;
+        }
         let ticket = self.open_logged(reply_to, transform, Work::Logged, now);
         self.log_request(client, shard, request, ticket, now);
     }
