@@ -295,6 +295,10 @@ dyn_o_mite:
   # used that host.
   # advertise_clients: redis1.example.com:6379
 
+  # Clients of Redis Sentinel ask here which node to use: see docs/clients.md. Only nodes with this option are
+  # named. The port has the passwords of listen, and also serves TLS if tls_listen is set.
+  # sentinel_listen: 127.0.0.1:26379
+
   # The names of masters under which clients of Redis Sentinel find a node of this cluster: see
   # docs/clients.md. Blanks and commas separate names. Without this option the name is mymaster.
   # sentinel_names: mymaster

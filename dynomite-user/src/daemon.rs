@@ -37,6 +37,7 @@ pub mod reload;
 mod removals_file;
 mod ring_file;
 mod seeds;
+mod sentinel;
 mod signals;
 mod start;
 pub(crate) mod state_file;
@@ -134,14 +135,22 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
     let signals = signals::Signals::install().context("signal handlers")?;
     let stats_listener = operators::listen(&parts.config.stats_listen, parts.config.backlog, &mut takeover)
         .with_context(|| format!("stats: cannot listen at {}", parts.config.stats_listen))?;
+    let sentinel_listener = sentinel::listen(&parts.config, &mut takeover)?;
     let (orders, received_orders) = process::orders();
 
     let node = start::start_workers(&parts, &runtime, &mut seeds, &mut takeover)?;
     start::serve_clients(&parts, &node, seeds.provider, takeover, orders.clone(), when_serving);
     let healer = start::start_replication(&parts, &node);
     let (admin, service) = operators::create_admin(&parts, &node, healer, (in_use, orders), started)?;
-    let stats_socket = stats_listener.as_fd().try_clone_to_owned().context("stats port")?;
+    let listeners = sentinel_listener.iter().chain([&stats_listener]);
+    let control_sockets = listeners
+        .map(|listener| listener.as_fd().try_clone_to_owned())
+        .collect::<Result<_, _>>()
+        .context("stats port")?;
     let stats_port = operators::serve(&parts, &node, admin, stats_listener)?;
+    if let Some(listener) = sentinel_listener {
+        sentinel::start(listener, &node)?;
+    }
 
     let process = Process {
         signals,
@@ -151,7 +160,7 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
         clock: parts.clock,
         notifier: parts.notifier.clone(),
         service,
-        stats_socket,
+        control_sockets,
         has_embedded_datastore: parts.options.embedded_datastore,
         predecessors: parts.predecessors.clone(),
         is_watched,

@@ -14,7 +14,7 @@ struct Both {
 impl Both {
     fn ask(&mut self, words: &[Vec<u8>]) -> (Value, Value) {
         let (frame, mut ours) = (resp::request(words), Vec::new());
-        let facts = NodeFacts { has_client: &|_| false, users: &self.users, epoch_micros: 0, is_cluster: false };
+        let facts = NodeFacts { has_client: &|_| false, users: &self.users, epoch_micros: 0, mode: "standalone" };
         let mut session = Session::new(1, &Users::default());
         if let Err(error) = super::decode(&frame, |request| _ = session.answer(&request, &facts, &mut ours)) {
             ours = error;

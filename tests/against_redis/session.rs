@@ -37,7 +37,7 @@ impl Both {
     fn ask(&mut self, words: &[&str]) -> (String, String) {
         let frame = resp::request(words);
         let mut ours = Vec::new();
-        let facts = NodeFacts { has_client: &|_| false, users: &self.users, epoch_micros: 0, is_cluster: false };
+        let facts = NodeFacts { has_client: &|_| false, users: &self.users, epoch_micros: 0, mode: "standalone" };
         let refused = super::decode(&frame, |request| {
             let answer = self.session.answer(&request, &facts, &mut ours);
             assert!(!matches!(answer, SessionResult::Clients(_) | SessionResult::Level(_)), "{words:?}");
@@ -112,7 +112,7 @@ fn commands_are_described_as_redis_does() {
         let mut ask = |words: &[&str]| {
             let frame = resp::request(words);
             let mut ours = Vec::new();
-            let facts = NodeFacts { has_client: &|_| false, users: &both.users, epoch_micros: 0, is_cluster: false };
+            let facts = NodeFacts { has_client: &|_| false, users: &both.users, epoch_micros: 0, mode: "standalone" };
             super::decode(&frame, |request| _ = both.session.answer(&request, &facts, &mut ours)).expect("a request");
             (Value::parse(&ours).expect("a whole reply").0, both.client.call(words))
         };
@@ -158,7 +158,7 @@ fn keys_are_reported_with_their_access_flags() {
                 continue;
             }
             let mut ours = Vec::new();
-            let facts = NodeFacts { has_client: &|_| false, users: &both.users, epoch_micros: 0, is_cluster: false };
+            let facts = NodeFacts { has_client: &|_| false, users: &both.users, epoch_micros: 0, mode: "standalone" };
             let frame = resp::request(&words);
             super::decode(&frame, |request| _ = both.session.answer(&request, &facts, &mut ours)).expect("a request");
             let ours = Value::parse(&ours).expect("a whole reply").0;

@@ -313,6 +313,26 @@ fn start_with_tls_clients(certificates: &Certificates, kind: Kind, asks_for_cert
 }
 
 #[test]
+fn the_sentinel_port_sends_clients_with_tls_to_tls_listen() {
+    let Some(redis_cli) = need("redis-cli") else { return };
+    let certificates = Certificates::new();
+    let mut node = start_with_tls_clients(&certificates, Kind::Redis, false);
+    node.kill();
+    node.settings.lines.push("sentinel_listen: {host}:26379".to_owned());
+    node.restart();
+    let (host, ca) = (node.settings.host.0.to_string(), certificates.directory.path().join("ca.crt"));
+    for (options, port) in [(&["--tls", "--cacert", ca.to_str().unwrap()][..], TLS_PORT), (&[], CLIENT_PORT)] {
+        let mut command = Command::new(&redis_cli);
+        command.args(["-h", &host, "-p", "26379"]).args(options).args([
+            "SENTINEL",
+            "GET-MASTER-ADDR-BY-NAME",
+            "mymaster",
+        ]);
+        assert_eq!(String::from_utf8_lossy(&command.output().unwrap().stdout), format!("{host}\n{port}\n"));
+    }
+}
+
+#[test]
 fn clients_use_tls() {
     let Some(redis_cli) = need("redis-cli") else { return };
     let certificates = Certificates::new();

@@ -1,5 +1,7 @@
 //! Clients that speak the discovery protocol of Redis Sentinel find another node when theirs is killed or drained.
 
+pub mod port;
+
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -45,6 +47,26 @@ fn a_node_names_itself_until_it_is_drained() {
     let at = addresses.iter().position(|address| *address == next).unwrap();
     cluster.members[at].node.kill();
     until("the last node is named", || master(&mut cluster.client(0)) == addresses[3 - at]);
+}
+
+#[test]
+fn a_listener_of_a_node_that_is_not_ready_hears_of_its_stop() {
+    let Some(cluster) = start() else { return };
+    let node = &cluster.members[0].node;
+    let is_ready = || node.http("GET", "/readyz", "").0 == 200;
+    for other in &cluster.members[1..] {
+        other.node.process().pause();
+    }
+    until("the node has no majority", || !is_ready());
+    let mut listener = node.client();
+    assert!(!listener.ask("SUBSCRIBE +switch-master").is_error());
+    for other in &cluster.members[1..] {
+        other.node.process().resume();
+    }
+    until("the node is ready", is_ready);
+    cluster.until_connected();
+    node.process().signal(Signal::SIGTERM);
+    assert!(listener.reply().elements()[2].text().starts_with("mymaster "));
 }
 
 pub fn check_discovery(cluster: &Cluster) {

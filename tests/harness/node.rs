@@ -129,7 +129,7 @@ impl NodeOptions {
             yaml.push_str("  workers: 2\n");
         }
         for line in &self.lines {
-            yaml.push_str(&format!("  {line}\n"));
+            yaml.push_str(&format!("  {}\n", line.replace("{host}", &host.to_string())));
         }
         yaml
     }

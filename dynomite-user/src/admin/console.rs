@@ -2,7 +2,7 @@
 
 use dynomite_base::stats::histogram::MICROSECONDS;
 use dynomite_base::stats::slow_log::{SlowLogEntry, SlowLogKind};
-use dynomite_base::{Histogram, Stat, epoch_millis};
+use dynomite_base::{Histogram, Stat, epoch_millis, lock};
 use dynomite_state::ClientInfo;
 use dynomite_state::console::{Console, Info};
 
@@ -59,7 +59,13 @@ impl Console for Admin {
             ("keyspace_misses", Stat::read_misses),
         ];
         let own = own.into_iter().filter(|_| control.replication.mode.has_log());
-        Info { clients, own: own.map(|(name, stat)| (name, total(stat).to_string())).collect(), node }
+        let mut own: Vec<_> = own.map(|(name, stat)| (name, total(stat).to_string())).collect();
+        // StackExchange.Redis goes on using a former master for as long as that claims the role.
+        let sentinels = lock(&control.sentinels);
+        if !not_ready.is_empty() && sentinels.is_isolated() && sentinels.best_other().is_some() {
+            own.push(("role", "slave".to_owned()));
+        }
+        Info { clients, own, node }
     }
 
     fn is_ready(&self) -> bool {

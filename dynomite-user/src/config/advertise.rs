@@ -34,13 +34,19 @@ pub fn address(config: &Config, variable: Variable<'_>) -> HostPort {
 pub fn clients(config: &Config, variable: Variable<'_>) -> Option<(String, u16)> {
     let listen =
         if let ConfiguredAddress::Tcp(listen) = &config.listen { listen } else { config.tls_listen.as_ref()? };
-    let with_port = |HostPort { host, port }| (host, if port == 0 { listen.port } else { port });
-    let named = || config.advertise_clients.clone().map(with_port);
-    let usual = || {
-        let is_reached = !listen.is_wildcard() && config.advertise.is_none();
-        (if is_reached { listen.host.clone() } else { address(config, variable).host }, listen.port)
+    let HostPort { host, port } = for_clients(listen, config, variable);
+    let named_port = config.advertise_clients.as_ref().map(|named| named.port).filter(|port| *port != 0);
+    (config.protocol == Protocol::Resp).then(|| (host, named_port.unwrap_or(port)))
+}
+
+/// Returns where clients reach one of this node's listeners.
+pub fn for_clients(listener: &HostPort, config: &Config, variable: Variable<'_>) -> HostPort {
+    let host = match &config.advertise_clients {
+        Some(named) => named.host.clone(),
+        None if listener.is_wildcard() || config.advertise.is_some() => address(config, variable).host,
+        None => listener.host.clone(),
     };
-    (config.protocol == Protocol::Resp).then(|| named().unwrap_or_else(usual))
+    HostPort { host, port: listener.port }
 }
 
 /// Addresses that no machine has (RFC 5737 and 3849): the way there begins at the interface that leads to other networks.

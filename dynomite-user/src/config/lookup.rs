@@ -28,6 +28,7 @@ pub(super) fn look_up(loaded: &mut LoadedConfig, problems: &mut Vec<Problem>, wa
     let datastore = ("servers", tcp(&config.datastore.address).filter(|_| wanted.datastore));
     let others = [
         ("tls_listen", config.tls_listen.as_ref()),
+        ("sentinel_listen", config.sentinel_listen.as_ref()),
         ("dyn_listen", Some(&config.dyn_listen)),
         ("stats_listen", Some(&config.stats_listen)),
     ];

@@ -121,6 +121,7 @@ pub struct Config {
     pub advertise_clients: Option<HostPort>,
     /// Empty: the default.
     pub sentinel_names: Vec<String>,
+    pub sentinel_listen: Option<HostPort>,
     pub partitioner: Partitioner,
     pub cluster_redirects: bool,
     pub database: u32,
@@ -310,6 +311,7 @@ impl Config {
             advertise: None,
             advertise_clients: None,
             sentinel_names: Vec::new(),
+            sentinel_listen: None,
             partitioner: Partitioner::default(),
             cluster_redirects: false,
             database: 0,

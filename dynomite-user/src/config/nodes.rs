@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use dynomite_base::{ConfiguredAddress, HostPort};
 use dynomite_cluster::{Seed, SeedProvider};
+use dynomite_protocol::Protocol;
 
 use super::problem::Problem;
 use super::{Config, ConfiguredDatastore, Replication};
@@ -21,7 +22,13 @@ pub fn listeners(config: &Config, line: LineOf<'_>, problems: &mut Vec<Problem>)
     let mut taken = vec![("listen", config.listen.clone())];
     let others = [("dyn_listen", &config.dyn_listen), ("stats_listen", &config.stats_listen)];
     let tls = config.tls_listen.iter().map(|address| ("tls_listen", address));
-    for (key, address) in others.into_iter().chain(tls) {
+    let sentinel = config.sentinel_listen.iter().map(|address| ("sentinel_listen", address));
+    let has_tcp = matches!(config.listen, ConfiguredAddress::Tcp(_)) || config.tls_listen.is_some();
+    if config.sentinel_listen.is_some() && !(has_tcp && config.protocol == Protocol::Resp) {
+        let text = "directive \"sentinel_listen\" needs Redis, and a TCP port for clients".to_owned();
+        problems.push(Problem { line: line("sentinel_listen"), text });
+    }
+    for (key, address) in others.into_iter().chain(tls).chain(sentinel) {
         let address = ConfiguredAddress::Tcp(address.clone());
         if let Some((other, _)) = taken.iter().find(|(_, other)| is_same(&address, other)) {
             let text = format!("directive \"{key}\" has the address of \"{other}\"");

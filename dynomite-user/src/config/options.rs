@@ -255,6 +255,10 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                  same port. A TLS client is sent to the host of dyn_listen if listen is a loopback address, or if the \
                  client has used that host.",
                 |config, value| config.advertise_clients = Some(advertised(value.text())?);
+            "sentinel_listen" HostPort, Absent("127.0.0.1:26379"),
+                "Clients of Redis Sentinel ask here which node to use: see docs/clients.md. Only nodes with this option \
+                 are named. The port has the passwords of listen, and also serves TLS if tls_listen is set.",
+                |config, value| config.sentinel_listen = Some(host_port(value.text())?);
             "sentinel_names" Words, Absent("mymaster"),
                 "The names of masters under which clients of Redis Sentinel find a node of this cluster: see \
                  docs/clients.md. Blanks and commas separate names. Without this option the name is mymaster.",

@@ -275,6 +275,14 @@ fn the_same_list_of_seeds_may_be_on_every_node() {
 fn listeners_do_not_collide() {
     refused("stats_listen: 127.0.0.1:8102", &["line 6: directive \"stats_listen\" has the address of \"listen\""]);
     refused("stats_listen: 0.0.0.0:8101", &["line 6: directive \"stats_listen\" has the address of \"dyn_listen\""]);
+    refused(
+        "sentinel_listen: 127.0.0.1:8102",
+        &["line 6: directive \"sentinel_listen\" has the address of \"listen\""],
+    );
+    refused(
+        "sentinel_listen: 127.0.0.1:26379\ndata_store: 1",
+        &["line 6: directive \"sentinel_listen\" needs Redis, and a TCP port for clients"],
+    );
     config("stats_listen: 127.0.0.2:8102");
 }
 

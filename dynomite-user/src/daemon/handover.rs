@@ -16,7 +16,7 @@ pub mod switches;
 use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
-use std::net::Shutdown;
+use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
@@ -30,6 +30,7 @@ use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
     recvmsg, sendmsg,
 };
+use socket2::SockRef;
 
 pub use crate::net::listener::ListenerRole;
 
@@ -89,6 +90,14 @@ impl Takeover {
         self.sockets = left;
         let taken: Vec<(ListenerRole, OwnedFd)> = taken;
         taken.into_iter().map(|(_, socket)| socket).collect()
+    }
+
+    /// Returns the socket of a port that listens at this address, once.
+    pub fn take_at(&mut self, port: ListenerRole, address: SocketAddr) -> Option<OwnedFd> {
+        let is_there =
+            |socket: &OwnedFd| SockRef::from(socket).local_addr().is_ok_and(|own| own.as_socket() == Some(address));
+        let at = self.sockets.iter().position(|(of, socket)| *of == port && is_there(socket))?;
+        Some(self.sockets.remove(at).1)
     }
 
     /// Returns the XDP links of the other process, once.

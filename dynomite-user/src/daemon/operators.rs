@@ -169,10 +169,7 @@ pub fn listen(
     takeover: &mut Option<Takeover>,
 ) -> io::Result<tokio::net::TcpListener> {
     let address = address.resolve()?;
-    let taken = takeover.as_mut().and_then(|takeover| takeover.take(ListenerRole::Stats).pop()).map(Socket::from);
-    if let Some(socket) = taken
-        && socket.local_addr()?.as_socket() == Some(address)
-    {
+    if let Some(socket) = takeover.as_mut().and_then(|takeover| takeover.take_at(ListenerRole::Stats, address)) {
         return tokio::net::TcpListener::from_std(TcpListener::from(socket));
     }
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;

@@ -2,7 +2,7 @@
 //! Owns: the order of the steps of a restart and of a stop. `handover` passes the sockets, `reload` reads the configuration.
 
 use crate::daemon::signals::ProcessRequests;
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -46,8 +46,8 @@ pub struct Process {
     pub notifier: Arc<Notifier>,
     /// `None`: the configuration stays as it is.
     pub service: Option<Arc<Reloader>>,
-    /// A copy of the listener of the stats port.
-    pub stats_socket: OwnedFd,
+    /// Copies of the control thread's listeners. That of the stats port comes last, because earlier releases take only the last.
+    pub control_sockets: Vec<OwnedFd>,
     /// Its data would be lost.
     pub has_embedded_datastore: bool,
     pub predecessors: Arc<PredecessorLinks>,
@@ -138,9 +138,9 @@ impl Process {
         }
         always!("restarting: another process takes over the listening sockets");
         let mut sockets = running.sockets().await;
-        let stats = self.stats_socket.as_fd().try_clone_to_owned().map_err(|error| error.to_string());
-        let started = stats.and_then(|stats| {
-            sockets.push((ListenerRole::Stats, stats));
+        let copies: Result<Vec<_>, _> = self.control_sockets.iter().map(OwnedFd::try_clone).collect();
+        let started = copies.map_err(|error| error.to_string()).and_then(|copies| {
+            sockets.extend(copies.into_iter().map(|socket| (ListenerRole::Stats, socket)));
             let guard_links = self.kernel.guard().map_or_else(|| Ok(Vec::new()), |guard| guard.links());
             let guard_links = guard_links.map_err(|error| error.to_string())?;
             let starting = Starting::begin(self.is_watched, &self.switches())?;

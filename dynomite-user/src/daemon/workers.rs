@@ -38,6 +38,7 @@ pub struct Workers {
     /// The datastore's name and where it led at the start, if it is to be followed.
     datastore: Option<(HostPort, SocketAddr)>,
     certificates: Certificates,
+    pub descriptors: Arc<Descriptors>,
     pub source: SettingsSource,
     /// The file of the unix socket for clients, if there is one.
     pub socket_file: Option<SocketFile>,
@@ -192,7 +193,15 @@ impl Workers {
                 | Change::Gained => {}
             });
         });
-        Ok(Workers { handles, limited_log, datastore: followed, certificates, source, socket_file })
+        Ok(Workers {
+            handles,
+            limited_log,
+            datastore: followed,
+            certificates,
+            descriptors: shared.descriptors.clone(),
+            source,
+            socket_file,
+        })
     }
 
     pub fn mailboxes(&self) -> Vec<event_loop::Mailbox> {
@@ -229,6 +238,10 @@ impl Workers {
     /// Returns the TLS of links between nodes, if there is one.
     pub fn peer_tls(&self) -> Option<Arc<PeerTls>> {
         self.certificates.peers.clone()
+    }
+
+    pub fn client_tls(&self) -> Option<Arc<ClientTls>> {
+        self.certificates.clients.clone()
     }
 
     /// Reads certificates again when their files change.

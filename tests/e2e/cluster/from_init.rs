@@ -42,6 +42,8 @@ fn messages_discovery_and_caches_work() {
         transactions::check_messages,
         log_scripts::check_messages,
         sentinel::check_discovery,
+        sentinel::port::check_requests_of_libraries,
+        sentinel::port::check_names,
         caching::check_own_writes_expiry_and_flushes,
         caching::check_redirection,
         |cluster| caching::check_counters(cluster, 1),

@@ -4,6 +4,7 @@
 mod hints;
 mod log;
 mod pause;
+mod sentinels;
 mod transfer;
 
 use std::borrow::Cow;
@@ -14,6 +15,7 @@ use dynomite_ring::{Place, Token};
 pub use hints::{HintsCall, StaleReplica};
 pub use log::LogCall;
 pub use pause::PauseCall;
+pub use sentinels::SentinelsCall;
 pub use transfer::{TransferCall, TransferChanges, TransferStatus};
 
 /// The arguments of a command or the elements of a reply.

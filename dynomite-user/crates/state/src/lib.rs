@@ -38,18 +38,19 @@ mod replication;
 mod requests;
 pub mod rules;
 mod scripts;
+pub mod sentinels;
 pub mod settings;
 mod switches;
 pub mod transfer;
 mod users;
 pub mod write_pause;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use dynomite_ring::{ConsistencyLevel, NodeState, Topology};
 
 pub use access::PeerAccess;
-pub use calls::{HintsCall, LogCall, PauseCall, TransferCall, TransferChanges, TransferStatus};
+pub use calls::{HintsCall, LogCall, PauseCall, SentinelsCall, TransferCall, TransferChanges, TransferStatus};
 pub use changes::{Change, Changes};
 pub use clients::Clients;
 pub use clients::activity::Activity;
@@ -102,6 +103,7 @@ pub struct Control {
     pub datastore: Arc<DatastoreHealth>,
     pub replication: Arc<ReplicationState>,
     pub console: console::ConsoleSlot,
+    pub sentinels: Mutex<sentinels::Sentinels>,
 }
 
 impl Control {
@@ -125,6 +127,7 @@ impl Control {
                 datastore.clone(),
             )),
             console: console::ConsoleSlot::default(),
+            sentinels: Mutex::default(),
             changes,
             node,
             clients,

@@ -295,6 +295,9 @@ impl Plan {
         if !self.has_memcached() {
             self.options.entry("strict_script_keys".to_owned()).or_insert_with(|| "true".to_owned());
         }
+        if !self.has_memcached() && !self.options.get("listen").is_some_and(|listen| listen.starts_with('/')) {
+            self.options.entry("sentinel_listen".to_owned()).or_insert_with(|| "{host}:26379".to_owned());
+        }
     }
 
     /// Returns true if the datastores need `EVICTION`. memcached evicts by itself.

@@ -37,6 +37,7 @@ cluster_name: {{ include "dynomite.clusterName" . | quote }}
 listen: 0.0.0.0:8102
 dyn_listen: 0.0.0.0:8101
 stats_listen: 0.0.0.0:22222
+sentinel_listen: 0.0.0.0:26379
 servers: ["127.0.0.1:6379:1"]
 data_store: 0
 replication: log

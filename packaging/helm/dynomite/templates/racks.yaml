@@ -117,6 +117,7 @@ spec:
         ports:
         - {name: peer, containerPort: 8101}
         - {name: redis, containerPort: 8102}
+        - {name: sentinel, containerPort: 26379}
         - {name: stats, containerPort: 22222}
         startupProbe:
           httpGet: {path: /healthz, port: stats}

@@ -27,4 +27,5 @@ spec:
   ports:
   - {name: peer, port: 8101}
   - {name: redis, port: 8102}
+  - {name: sentinel, port: 26379}
   - {name: stats, port: 22222}

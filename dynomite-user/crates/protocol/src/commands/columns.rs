@@ -156,6 +156,7 @@ pub enum Handler {
 pub enum PeerCall {
     Hints,
     Log,
+    Sentinels,
     Transfer,
     WritePause,
 }

@@ -412,6 +412,7 @@ pub(super) const ROWS: &[Command] = &[
     node("dyno_log", 4).handler(Handler::Peer(PeerCall::Log)),
     node("dyno_scripts", -2).handler(Handler::Scripts),
     node("dyno_select", 3).handler(Handler::Select),
+    node("dyno_sentinels", 1).handler(Handler::Peer(PeerCall::Sentinels)),
     node("dyno_transfer", -3).handler(Handler::Peer(PeerCall::Transfer)),
     node("dyno_write_pause", -7).handler(Handler::Peer(PeerCall::WritePause)),
     // The node and its datastore

@@ -37,7 +37,7 @@ pub(crate) fn set_head(elements: usize, version: Version, out: &mut Vec<u8>) {
 }
 
 /// Writes the head of a message. In RESP2 it is an ordinary array.
-pub(crate) fn push_head(elements: usize, version: Version, out: &mut Vec<u8>) {
+pub fn push_head(elements: usize, version: Version, out: &mut Vec<u8>) {
     match version {
         Version::Resp2 => head(b'*', elements, out),
         Version::Resp3 => head(b'>', elements, out),

@@ -52,8 +52,8 @@ pub struct NodeFacts<'a> {
     pub users: &'a Users,
     /// Microseconds since 1970.
     pub epoch_micros: u64,
-    /// Clients are to take the node for one of Redis Cluster.
-    pub is_cluster: bool,
+    /// The mode in the reply to HELLO: `standalone`, `cluster` or `sentinel`.
+    pub mode: &'static str,
 }
 
 /// Bytes that are kept for a client.
@@ -384,7 +384,7 @@ impl Session {
         encode::integer(if version == Version::Resp3 { 3 } else { 2 }, out);
         encode::bulk(b"id", out);
         encode::integer(self.id as i64, out);
-        for (key, value) in [("mode", if facts.is_cluster { "cluster" } else { "standalone" }), ("role", "master")] {
+        for (key, value) in [("mode", facts.mode), ("role", "master")] {
             encode::bulk(key.as_bytes(), out);
             encode::bulk(value.as_bytes(), out);
         }

@@ -108,3 +108,13 @@ fn log_calls_keep_their_words() {
         assert_eq!(LogCall::parse(after_name(&frame)), Some((3, call)));
     }
 }
+
+#[test]
+fn the_records_of_sentinels_keep_their_words() {
+    let text = "r 7 a 8101 b 26379 c 8102 d 8104 5 false 250000";
+    let words = || text.split(' ').map(str::as_bytes);
+    let records = SentinelsCall::parse_reply(words()).unwrap();
+    assert_eq!((records[0].profile.clients.port, records[0].age), (8102, Duration::from_millis(250)));
+    frame(&SentinelsCall::encode_reply(&records), text);
+    assert_eq!(SentinelsCall::parse_reply(words().take(12)), None);
+}

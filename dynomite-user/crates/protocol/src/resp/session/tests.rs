@@ -28,7 +28,7 @@ impl Told {
             has_client: &|_| false,
             users: &self.users,
             epoch_micros: 1_700_000_000_000_123,
-            is_cluster: false,
+            mode: "standalone",
         };
         let more = match self.session.answer(&request, &facts, &mut out) {
             SessionResult::Said | SessionResult::WrongPassword => String::new(),

@@ -88,7 +88,7 @@ impl Coordinator {
             has_client,
             users: &self.control.accounts.users(),
             epoch_micros: effects.epoch_micros(),
-            is_cluster,
+            mode: if is_cluster { "cluster" } else { "standalone" },
         };
         let mut reply = self.buffers.empty();
         let version = state.session.version();

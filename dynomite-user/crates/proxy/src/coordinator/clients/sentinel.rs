@@ -1,10 +1,11 @@
-//! The discovery commands of Redis Sentinel, with which a client finds another node when its own one fails.
+//! The discovery commands of Redis Sentinel on the port for clients. The daemon serves `sentinel_listen`.
 //!
 //! Every node is a sentinel, and every node takes writes. A node names itself as the master while it is ready, and else another one.
 //! It shows the other nodes of its datacenter as replicas and as sentinels.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dynomite_base::lock;
 use dynomite_protocol::resp::encode::{self, Version};
 use dynomite_protocol::resp::glob;
 use dynomite_protocol::{Request, Routing, Stateful, Topic};
@@ -35,6 +36,8 @@ pub(crate) struct Listeners {
     clients: BTreeMap<ClientId, BTreeSet<Subscription>>,
     /// The node was ready when they last had a reason to ask.
     was_ready: bool,
+    /// A stop is announced even if `was_ready` is false, because a node can become ready without waking its workers.
+    was_stopping: bool,
 }
 
 impl Listeners {
@@ -118,10 +121,15 @@ impl Coordinator {
 
     /// Returns `None` if no node is ready. Clients then stay with this one, which may still serve some requests.
     fn master(&self, client: ClientId, effects: &impl Effects) -> Option<PeerId> {
-        match self.control.console.is_ready() {
-            true => Some(PeerId::SELF),
-            false => self.reachable_nodes(client, effects).into_iter().find(|peer| self.is_serving(*peer, effects)),
+        if self.control.console.is_ready() {
+            return Some(PeerId::SELF);
         }
+        // With `sentinel_listen`, a node that is cut off knows which others were ready until then.
+        let sentinels = lock(&self.control.sentinels);
+        let best = sentinels
+            .best_other()
+            .and_then(|best| self.topology.holder(&self.topology.own().datacenter, &best.rack, best.token));
+        self.reachable_nodes(client, effects).into_iter().find(|peer| self.is_serving(*peer, effects)).or(best)
     }
 
     /// Writes the fields that clients read of a master, a replica or a sentinel. Only a master has a `name` of its own.
@@ -201,7 +209,10 @@ impl Coordinator {
             return;
         }
         let is_ready = self.control.console.is_ready();
-        if !std::mem::replace(&mut self.sentinel.was_ready, is_ready) || is_ready {
+        let is_stopping = self.control.node.is_stopping();
+        let was_ready = std::mem::replace(&mut self.sentinel.was_ready, is_ready);
+        let was_stopping = std::mem::replace(&mut self.sentinel.was_stopping, is_stopping);
+        if is_ready || !was_ready && was_stopping == is_stopping {
             return;
         }
         for (client, subscriptions) in &self.sentinel.clients {

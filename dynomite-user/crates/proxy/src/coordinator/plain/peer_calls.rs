@@ -1,10 +1,10 @@
 //! Answers the calls of other nodes (`dynomite_state::calls`).
 
-use dynomite_base::Moment;
+use dynomite_base::{Moment, lock};
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::{PeerCall, Request};
 use dynomite_ring::Place;
-use dynomite_state::{HintsCall, LogCall, PauseCall, TransferCall};
+use dynomite_state::{HintsCall, LogCall, PauseCall, SentinelsCall, TransferCall};
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::clients::client_mut;
@@ -34,6 +34,11 @@ impl Coordinator {
                 encode::bulk(done.err().unwrap_or_default().as_bytes(), &mut reply);
                 Ok(())
             }),
+            PeerCall::Sentinels => {
+                let records = lock(&self.control.sentinels).records(now);
+                encode::command(&SentinelsCall::encode_reply(&records), &mut reply);
+                Some(Ok(()))
+            }
             PeerCall::WritePause => PauseCall::parse(arguments).map(|(call, step)| {
                 client_mut(&mut self.clients, client).into_iter().for_each(|state| state.pause = Some(call.id));
                 encode::status(&shared.pause_writes(&call, step, now).text(), &mut reply);
