@@ -173,6 +173,15 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
             format!("give the keys of each script a common hash tag{option}"),
         );
     }
+    for ((count, key), what) in [
+        (&figures.skipped_entries, "stream entries have arrived too late for a consumer group"),
+        (&figures.double_pops, "list elements were popped or removed at two replicas"),
+    ] {
+        if *count > 0 {
+            let text = format!("{count} {what} since its start, for example in '{key}'");
+            found.warning(address, text, "use each queue or stream in one datacenter, at a quorum level");
+        }
+    }
     if figures.foreign_keys_kept > 0 {
         found.warning(
             address,

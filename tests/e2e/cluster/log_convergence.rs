@@ -259,3 +259,29 @@ fn a_script_cannot_take_an_undeclared_lock_that_has_expired_too_early() {
     until("the lock is back", || rival.ask("GET lock").text() == "first");
     assert_eq!(rival.call(["EVAL", take, "0", "lock"]), Value::Null);
 }
+
+#[test]
+fn check_names_the_queues_and_streams_that_two_datacenters_use() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some(mut cluster) = two_datacenters(&directory) else { return };
+    let ask = |cluster: &Cluster, at, lines: &str| {
+        for line in lines.split(';') {
+            assert!(!cluster.client(at).ask(line).is_error(), "{line}");
+        }
+    };
+    ask(&cluster, 0, "XGROUP CREATE events g 0 MKSTREAM;RPUSH jobs a b c;RPUSH ends a b c");
+    cluster.until_equal();
+    let sides = [
+        "XADD events 1 f v;XADD events 2 f v;XADD events 6 f v;XADD unread 1 f v;LPOP jobs;LPOP ends",
+        "XADD events 5 f v;XREADGROUP GROUP g c STREAMS events >;XADD events 7 f v;XADD unread 2 f v;LPOP jobs;RPOP ends",
+    ];
+    write_in_turns(&mut cluster, |cluster, at| ask(cluster, at, sides[at]));
+    let warnings = [
+        " 2 stream entries have arrived too late for a consumer group since its start, for example in 'events'",
+        " 1 list elements were popped or removed at two replicas since its start, for example in 'jobs'",
+    ];
+    until("check warns", || {
+        let (_, report, _) = super::status::admin(cluster.members[1].place.host, "check");
+        warnings.iter().all(|warning| report.contains(warning))
+    });
+}

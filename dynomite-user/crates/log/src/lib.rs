@@ -24,7 +24,7 @@
 //! | `call`, `request`, `router`, `executed` | a client's requests, the replica that executes them, and their repetitions |
 //! | `replica`, `batch`, `scan` | the batches on this node's datastore |
 //! | `effect`, `merge`, `reduced` | writes, their conflicts, and what remains of those that an absent replica lacks |
-//! | `writer`, `view`, `context`, `status` | all shards of a node |
+//! | `writer`, `view`, `context`, `status`, `queue_conflicts` | all shards of a node |
 //!
 //! The rest belongs to one datastore.
 //!
@@ -68,6 +68,7 @@ mod peers;
 mod phase;
 mod portion;
 mod position;
+mod queue_conflicts;
 pub mod record;
 mod recorder;
 mod reduced;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::loss::Loss;
 use crate::position::NodeId;
+use crate::queue_conflicts::QueueConflicts;
 use crate::recorder::owners::ForeignKeys;
 use crate::version::Version;
 
@@ -33,6 +34,10 @@ pub struct Counts {
     /// Keys that were deleted because other nodes own them now.
     pub keys_deleted: u64,
     pub foreign_keys: ForeignKeys,
+    /// Entries that were inserted into a stream before the position of a consumer group.
+    pub skipped_entries: QueueConflicts,
+    /// Removals from a list whose element a concurrent write had removed already.
+    pub double_pops: QueueConflicts,
 }
 
 impl Counts {
@@ -54,6 +59,8 @@ impl Counts {
         self.shortfalls += other.shortfalls;
         self.keys_deleted += other.keys_deleted;
         self.foreign_keys.add(&other.foreign_keys);
+        self.skipped_entries.add(&other.skipped_entries);
+        self.double_pops.add(&other.double_pops);
     }
 }
 

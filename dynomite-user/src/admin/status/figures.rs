@@ -38,6 +38,9 @@ pub struct Figures {
     pub foreign_keys_kept: u64,
     /// The undeclared keys of other owners that scripts have used, and the values for `hash_prefixes` that cover them.
     pub foreign_script_keys: (u64, String),
+    /// The conflicts of streams and of lists, each with one of their keys.
+    pub skipped_entries: (u64, String),
+    pub double_pops: (u64, String),
 }
 
 /// How far a node is that gets its data from a replica.
@@ -91,6 +94,14 @@ impl Figures {
             mismatches: mismatches.collect(),
             diverged_entries: ["diverged_own_entries", "diverged_other_entries"].map(|name| number(&info["log"], name)),
             foreign_keys_kept: of_node("foreign_keys_kept"),
+            skipped_entries: (
+                number(&info["log"], "skipped_entries"),
+                info["log"]["skipped_entries_key"].as_str().unwrap_or_default().to_owned(),
+            ),
+            double_pops: (
+                number(&info["log"], "double_pops"),
+                info["log"]["double_pops_key"].as_str().unwrap_or_default().to_owned(),
+            ),
             foreign_script_keys: (
                 number(&info["log"], "foreign_script_keys"),
                 info["log"]["foreign_script_prefixes"].as_str().unwrap_or_default().to_owned(),

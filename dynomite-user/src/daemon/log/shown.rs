@@ -178,11 +178,15 @@ impl Sections for ShownLog {
             "values for hash_prefixes that cover foreign_script_keys",
             prefixes.join(", "),
         );
+        section.text("skipped_entries_key", "a stream with skipped_entries", counts.skipped_entries.key.clone());
+        section.text("double_pops_key", "a list with double_pops", counts.double_pops.key.clone());
         for (name, help, count) in [
             ("batches", "transactions on the datastore", counts.batches),
             ("entries_made", "entries of this replica", counts.entries_made),
             ("entries_received", "entries of other replicas, apart from proposed decisions", counts.entries_received),
             ("conflicts", "effects that were concurrent with another one on their key", counts.conflicts),
+            ("skipped_entries", "stream entries that arrived behind a consumer group", counts.skipped_entries.count),
+            ("double_pops", "popped list elements that a concurrent write had removed", counts.double_pops.count),
             ("images", "keys whose value this replica has logged to end a conflict", counts.images_logged),
             ("keys_copied", "keys that were copied from another replica", counts.keys_copied),
             ("effects_failed", "effects and copies that the datastore has refused", counts.effects_failed),

@@ -1,6 +1,6 @@
 -- The command INSERT has a stream's key, and for each entry the number of its words, its id and its fields. It puts the entries
 -- in their places. One whose id is taken, or that is over 1000 places late, is appended under a new id. The reply is an error
--- then, so that the stream is copied to the other replicas.
+-- then, so that the stream is copied to the other replicas. Otherwise it is the number of entries that a group has passed.
 local function rank(id)
   local millis, number = string.match(id, '(%d+)-(%d+)')
   return string.rep('0', 20 - #millis) .. millis .. string.rep('0', 20 - #number) .. number
@@ -25,6 +25,15 @@ local function rewrite(key, ids, entries)
   if rank(last) < entries[#entries].rank then last = entries[#entries][1] end
   redis.call('XSETID', key, last, 'ENTRIESADDED', string.format('%.0f', about['entries-added'] + #entries - #ids),
     'MAXDELETEDID', about['max-deleted-entry-id'])
+end
+local function count_passed(key, entries)
+  local position, count = '', 0
+  for _, group in ipairs(redis.pcall('XINFO', 'GROUPS', key)) do
+    local last_delivered = rank(group[8])
+    if last_delivered > position then position = last_delivered end
+  end
+  while count < #entries and entries[count + 1].rank <= position do count = count + 1 end
+  return count
 end
 local function insert(key, at, last)
   local late = {}
@@ -52,5 +61,5 @@ local function insert(key, at, last)
   end
   if #merged > #ids then rewrite(key, ids, merged) end
   for _, entry in ipairs(displaced) do redis.call('XADD', key, '*', unpack(entry[2])) end
-  return #displaced == 0 and #late or {err = 'ERR the entry has another id'}
+  return #displaced == 0 and count_passed(key, late) or {err = 'ERR the entry has another id'}
 end

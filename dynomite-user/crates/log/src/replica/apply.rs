@@ -297,6 +297,9 @@ impl Replica {
             } else {
                 flight.batch.push(&effect.command_for_datastore());
             }
+            if setting.is_concurrent && effect.is_named("lrem") && self.phase.is_whole() {
+                flight.steps.push(Step::Popped(key.clone()));
+            }
             let overwrites = effect.head.kind == Kind::Overwrite && key != FUNCTIONS;
             flight.steps.push(Step::Effect { key: key.clone(), is_concurrent: setting.is_concurrent, overwrites });
         });

@@ -19,10 +19,15 @@ use crate::position::Vector;
 
 const DENSE: &[u8] = b"$1\r\n\0\r\n";
 
-/// The use of the next reply. `Raise`, `RaiseElement`, `Begun` and `Flushed` have none.
+/// The use of the next reply. `Raise`, `RaiseElement`, `Begun` and `Flushed` have none. `Inserted` and `Popped`
+/// leave the reply to the step after them.
 #[derive(Clone)]
 pub enum Step {
     Ignored,
+    /// The reply is that of an insertion into this stream.
+    Inserted(Bytes),
+    /// The reply is that of a concurrent LREM.
+    Popped(Bytes),
     Probe {
         key: Bytes,
         there: i64,
@@ -108,8 +113,15 @@ impl Replica {
     pub(super) fn complete_steps(&mut self, flight: &Flight, replies: &mut Frames<'_>, cx: &mut Context) {
         let mut has_outlived = false;
         for step in &flight.steps {
-            let has_reply =
-                !matches!(step, Step::Raise(..) | Step::RaiseElement(..) | Step::Begun(..) | Step::Flushed(_));
+            let has_reply = !matches!(
+                step,
+                Step::Raise(..)
+                    | Step::RaiseElement(..)
+                    | Step::Begun(..)
+                    | Step::Flushed(_)
+                    | Step::Inserted(_)
+                    | Step::Popped(_)
+            );
             let reply = if has_reply { replies.take_one() } else { &[] };
             let is_error = reply.starts_with(b"-");
             if let Step::Effect { key, .. } = step {
@@ -117,6 +129,11 @@ impl Replica {
             }
             match step {
                 Step::Ignored => {}
+                Step::Inserted(key) => {
+                    let count = integer(Frames(replies.0).take_one()).unwrap_or(0);
+                    cx.counts.skipped_entries.record(key, count.unsigned_abs());
+                }
+                Step::Popped(key) => cx.counts.double_pops.record(key, replies.0.starts_with(b":0\r\n").into()),
                 Step::Probe { key, there, setting, extension } => {
                     let reply = reply.strip_prefix(b"*1\r\n").unwrap_or(reply);
                     let here = integer(reply).unwrap_or(UNPROBED);

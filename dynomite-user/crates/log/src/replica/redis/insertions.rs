@@ -123,6 +123,7 @@ impl Flight {
                     Kind::StreamAdd => {
                         let checks = flight.batch.push_insertion(bare, part.iter().map(|effect| &effect.command[..]));
                         flight.steps.extend(std::iter::repeat_n(Step::Ignored, checks));
+                        flight.steps.push(Step::Inserted(key.clone()));
                     }
                     _ => flight.batch.push(&part[0].command),
                 }
