@@ -60,6 +60,7 @@ mod replicas_that_fail;
 mod scripts;
 mod seeds;
 mod split_transactions;
+mod spring_session;
 mod states;
 mod status;
 mod transactions;
