@@ -248,6 +248,15 @@ pub fn check_invalidation_precedes_reply(cluster: &Cluster) {
     }
 }
 
+/// Like `until_heard`, but the invalidation of all keys counts, too. A node sends that one when it restarts its reports.
+#[track_caller]
+fn until_invalidated(caching: &mut Caching, key: &str) -> Vec<String> {
+    until("the invalidation has arrived", || {
+        caching.ask("PING").text() == "PONG" && caching.heard.iter().any(|one| one == key || one == "*")
+    });
+    std::mem::take(&mut caching.heard)
+}
+
 /// The holder of a lock renews it after each invalidation, so it must hear of the writes of others, and not of its own.
 pub fn check_no_loop(cluster: &Cluster) {
     let mut other = cluster.client(3);
@@ -265,14 +274,14 @@ pub fn check_no_loop(cluster: &Cluster) {
                 }
                 // The same datastore reports both keys, in the order of their writes.
                 other.ask(&format!("INCR {end}"));
-                !caching.until_heard(&end).contains(&key)
+                until_invalidated(&mut caching, &end).iter().all(|one| *one != key && one != "*")
             });
             for _ in 0..5 {
                 caching.ask(&format!("GET {key}"));
                 other.send(&words(&format!("INCR {key}")));
                 caching.ask(&write);
                 assert!(other.reply().integer().is_some());
-                caching.until_heard(&key);
+                until_invalidated(&mut caching, &key);
             }
         }
     }
