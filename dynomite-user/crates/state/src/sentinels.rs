@@ -18,7 +18,7 @@ pub const DOWN_AFTER: Duration = Duration::from_secs(3);
 /// A node that hears no majority may be the one that is cut off. Within this time the log tells it whether it can still serve.
 const ISOLATION_GRACE: Duration = Duration::from_secs(8);
 
-/// What a node says about itself.
+/// The place and the addresses of a node, as it announces them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Profile {
     /// The address of its peer port, which identifies it.

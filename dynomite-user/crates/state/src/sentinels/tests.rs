@@ -1,3 +1,5 @@
+//! Three tables that exchange their records on virtual time, with frozen nodes and broken links.
+
 use super::*;
 use crate::calls::SentinelsCall;
 
