@@ -3,7 +3,7 @@
 
 use dynomite_tests::{Cluster, Value};
 
-use super::{blocking, caching, databases, log, log_clients, log_scans, order, transactions, whole};
+use super::{blocking, caching, databases, log, log_clients, log_scans, log_scripts, order, transactions, whole};
 use crate::{clients, monitor, sentinel};
 
 fn run(checks: &[fn(&Cluster)]) {
@@ -40,10 +40,15 @@ fn messages_discovery_and_caches_work() {
     run(&[
         |cluster| monitor::check(&cluster.members[0].node),
         transactions::check_messages,
+        log_scripts::check_messages,
         sentinel::check_discovery,
+        sentinel::port::check_requests_of_libraries,
+        sentinel::port::check_names,
         caching::check_own_writes_expiry_and_flushes,
         caching::check_redirection,
         |cluster| caching::check_counters(cluster, 1),
+        caching::check_invalidation_precedes_reply,
+        caching::check_no_loop,
     ]);
 }
 

@@ -172,6 +172,11 @@ impl Guard {
         (self.table == DELETIONS).then_some(self.since)
     }
 
+    /// Returns true if the key was not written between two WATCHes. Earlier releases give no two guards the same version.
+    pub fn has_version_of(&self, other: &Guard) -> bool {
+        (self.table, self.since, &self.key) == (other.table, other.since, &other.key)
+    }
+
     pub fn key(&self) -> &[u8] {
         Database::of_name(&self.key).1
     }
@@ -180,6 +185,9 @@ impl Guard {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replies {
     /// One reply in RESP for each request. See `memcached::reply_for_client`.
+    ///
+    /// If the cluster has several shards, the PUBLISH commands of the call's scripts follow the last reply. Earlier releases
+    /// ignore them.
     pub frames: Bytes,
     pub guards: Vec<Guard>,
     /// The datastore of the client's node lacks these writes until a barrier at `Level::One` has ended.
