@@ -259,8 +259,12 @@ impl DirtyKeys {
         self.raise(key, Trouble::Tainted, false, now);
     }
 
-    pub fn mark_as_evicted(&mut self, key: &[u8], now: Moment) {
-        if !self.keys.contains_key(key) {
+    pub fn mark_as_evicted(&mut self, key: &[u8], now: Moment, records: &mut Frame) {
+        if self.trouble(key) == Some(Trouble::Differs) {
+            // A key that only waits for its image holds up no decision, which would then begin from nothing.
+            Branch::EvictedBeforeImage.record_if(|| true);
+            self.mark(key, Trouble::Lacks, now, records);
+        } else if !self.keys.contains_key(key) {
             self.raise(key, Trouble::Lacks, false, now);
         }
     }

@@ -22,11 +22,9 @@ use super::readings::Reading;
 use crate::batch::{Frames, each_request};
 use crate::call::{Call, Replies};
 use crate::context::Context;
-use crate::coverage::Branch;
 use crate::dirty::{ANSWER_TIMEOUT, DirtyKey};
 use crate::effect::integer;
 use crate::effect::misses::Evicting;
-use crate::message::Trouble;
 use crate::position::NodeId;
 use crate::request::needs_value;
 use crate::rules::Rule;
@@ -165,12 +163,7 @@ impl Replica {
         for key in keys {
             let (found, answerer) = (integer(replies.take_one()), cx.cached_reads.finish(&key));
             if found == Some(0) && cx.holds(&key) {
-                // A key that only waits for its image holds up no decision, which would then begin from nothing.
-                if self.dirty.trouble(&key) == Some(Trouble::Differs) {
-                    Branch::EvictedBeforeImage.record_if(|| true);
-                    self.mark_dirty(&key, Trouble::Lacks, cx);
-                }
-                self.dirty.mark_as_evicted(&key, cx.now);
+                self.dirty.mark_as_evicted(&key, cx.now, &mut cx.out.records);
             }
             let Some(answerer) = answerer.filter(|_| found != Some(1)) else { continue };
             cx.out.invalidated.push(key.slice_ref(Database::of_name(&key).1));

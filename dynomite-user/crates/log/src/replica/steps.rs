@@ -139,7 +139,7 @@ impl Replica {
                 Step::Effect { key, .. } if is_error && is_refusal(reply) => self.note_refusal(key, reply, cx),
                 // The item was evicted, or has expired before its new deadline has arrived.
                 Step::Effect { key, overwrites: false, .. } if cx.settings.has_memcached() && reply == b":0\r\n" => {
-                    self.dirty.mark_as_evicted(key, cx.now);
+                    self.dirty.mark_as_evicted(key, cx.now, &mut cx.out.records);
                 }
                 Step::Effect { key, is_concurrent, overwrites } => {
                     if *overwrites {
