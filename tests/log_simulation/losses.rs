@@ -80,7 +80,12 @@ impl Losses {
     pub fn has_lost_log_after_data(&self) -> bool {
         let losses = || self.episodes.last().into_iter().flat_map(|episode| &episode.losses);
         let follows = |first: &Loss| losses().any(|one| one.rack == first.rack && one.at > first.at && one.lost.log);
-        losses().any(|first| first.lost.data && first.lost.log && follows(first))
+        // The files and the datastore may have gone back in two steps.
+        let has_lost_both = |last: &Loss| {
+            let earlier = || losses().filter(|one| one.rack == last.rack && one.at <= last.at);
+            earlier().any(|one| one.lost.data) && earlier().any(|one| one.lost.log)
+        };
+        losses().any(|first| has_lost_both(first) && follows(first))
     }
 
     /// Returns the number of racks that have lost state in the last episode.
