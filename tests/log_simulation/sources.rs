@@ -6,7 +6,8 @@ use dynomite_ring::PeerId;
 use dynomite_tests::resp::{request, words};
 
 use crate::datastore::{OWN_DATABASE, Policy};
-use crate::histories::{QUORUM, cluster, isolate, status, with_and_without};
+use crate::histories::{QUORUM, cluster, isolate, status, values, with_and_without};
+use crate::outages;
 use crate::shards::{ask, keys};
 use crate::world::World;
 
@@ -68,7 +69,7 @@ fn own_writes_beside_a_void_decision_are_set_aside_after_the_loss_of_their_log()
     world.run(3000);
     assert!(has_diverged(&world) && world.may_have_wrong_keys(leader));
     assert!(!world.may_have_wrong_keys((leader + 1) % 3));
-    assert_eq!(crate::histories::values(&mut world, "own")[leader], "2");
+    assert_eq!(values(&mut world, "own")[leader], "2");
 }
 
 /// The leader is cut off with an open decision. The other two lose their logs, and with them the last writes of one of them.
@@ -89,7 +90,7 @@ fn recovers_without_two_logs() -> bool {
     return_without_log(&mut world, author);
     world.start(other);
     world.run(5000);
-    world.is_settled(true) && crate::histories::values(&mut world, "n") == ["4"; 3]
+    world.is_settled(true) && values(&mut world, "n") == ["4"; 3]
 }
 
 #[test]
@@ -135,5 +136,28 @@ fn the_only_replica_reports_no_loss_after_a_flush_of_its_marker() {
     assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":2\r\n");
     world.run(3000);
     assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":3\r\n");
-    assert_eq!(crate::outages::lost(&world), 0);
+    assert_eq!(outages::lost(&world), 0);
+}
+
+#[test]
+fn a_datastore_with_more_entries_and_a_gap_does_not_become_the_source() {
+    let case = || {
+        let mut world = cluster(&[1, 1], false);
+        outages::cut(&mut world, 1);
+        assert_eq!(ask(&mut world, 0, 0, "SET dropped 1"), "+OK\r\n");
+        crate::histories::overflow(&mut world, 0);
+        for _ in 0..20 {
+            ask(&mut world, 1, 1, "INCR n");
+        }
+        for at in 0..2 {
+            world.flush_datastore(at, Some(OWN_DATABASE));
+            world.send(at, at, &words("SET last 1"));
+        }
+        world.run(1000);
+        world.cuts.clear();
+        world.run(8000);
+        assert_eq!(values(&mut world, "n"), ["20"; 2]);
+        values(&mut world, "dropped") == ["1"; 2] && outages::lost(&world) == 0
+    };
+    assert_eq!(with_and_without(Rule::GapRank, case), [true, false]);
 }

@@ -10,7 +10,7 @@ use crate::key_table::KeyTable;
 use crate::marker::{Executed, Marker};
 use crate::message::Content;
 use crate::position::{NodeId, Vector};
-use crate::rules::invariant;
+use crate::rules::{Rule, invariant};
 use crate::scan::START;
 
 #[derive(Clone)]
@@ -234,8 +234,8 @@ impl Phase {
         (self.survey.keys, self.survey.is_short) = (0, true);
     }
 
-    /// Returns what the other replicas are told about a datastore that has answered.
-    pub fn content(&self) -> Content {
+    /// Returns what the other replicas are told about a datastore that has answered. `floor` is that of its log.
+    pub fn content(&self, floor: &Vector) -> Content {
         let Survey { marker, keys, is_newcomer, unmarked, .. } = &self.survey;
         let whole = marker.as_ref().filter(|marker| marker.is_whole);
         match self.stage {
@@ -245,7 +245,12 @@ impl Phase {
                 // Without a marker, only a log that has known the datastore can avoid a replay of what it has. A marker is
                 // better, unless it is so old that no replay reaches it.
                 entries: whole.map_or(self.survey.unmarked_dropped.max((!unmarked.is_empty()).into()), |marker| {
-                    marker.reached().beyond(&Vector::default())
+                    let mut reached = marker.reached();
+                    // A source loses the dropped entries that it lacks, and later entries do not make up for those.
+                    if !reached.includes(floor) && Rule::GapRank.holds() {
+                        reached.meet(floor);
+                    }
+                    reached.beyond(&Vector::default())
                 }),
                 keys: if *is_newcomer { 0 } else { *keys },
             },

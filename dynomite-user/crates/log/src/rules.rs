@@ -109,6 +109,8 @@ pub enum Rule {
     Bridge,
     /// A write that reduced writes overrule is reported as a loss.
     Overruled,
+    /// A datastore that lacks dropped entries ranks below one that the logs can bring up to date.
+    GapRank,
     /// A cache deletes the items of which no replica has a certain value.
     CacheDoubt,
 }

@@ -140,7 +140,7 @@ impl Replica {
             voted: self.election.voted(),
             is_leader: self.election.led_term().is_some(),
             is_owner: view.members.is_owner(view.id),
-            content: if is_known { self.phase.content() } else { Content::Unknown },
+            content: if is_known { self.phase.content(self.store.floor()) } else { Content::Unknown },
             founders: self.identity.founders().to_vec(),
             history: History {
                 stream: self.stream.origin(),

@@ -1,8 +1,8 @@
 //! Finds the source for a datastore that needs keys, by the rule of `identity`. The datastore itself may turn out to be the source.
 //!
 //! If no replica is complete, the replicas wait until all are up. The one with the most entries, or else with the most keys, then
-//! becomes the source. A history that includes all others has the most entries. A cache at `dc_one` waits only for a
-//! while.
+//! becomes the source. A history that includes all others has the most entries. If a datastore lacks entries that the log has
+//! dropped, only its dropped entries count. A cache at `dc_one` waits only for a while.
 
 use std::time::Duration;
 
@@ -275,7 +275,7 @@ impl Replica {
     /// Returns true if all replicas are heard, and no other one that needs a source has more entries.
     fn is_furthest_ahead(&self, view: &View) -> bool {
         let content = |id| match view.peers.report(id, view.now) {
-            _ if id == view.id => self.phase.content(),
+            _ if id == view.id => self.phase.content(self.store.floor()),
             Some(report) if report.history.set_aside.is_some() => Content::Whole,
             report => report.map_or(Content::Unknown, |report| report.content),
         };
@@ -290,7 +290,7 @@ impl Replica {
             return;
         }
         let score_of = |id| match id == cx.id {
-            true => score(self.phase.content()),
+            true => score(self.phase.content(self.store.floor())),
             false => cx.peers.report(id, cx.now).and_then(|report| score(report.content)),
         };
         let scores: Vec<_> = cx.members.replicas().map(|member| (score_of(member.id), member.id)).collect();
