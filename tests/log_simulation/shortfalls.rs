@@ -402,3 +402,30 @@ fn only_evictions_since_the_counts_have_agreed_explain_missing_keys() {
         assert_eq!((counts(&mut world)[1], shortfalls(&world)), (keys, vec![0, rebuilds, 0]), "event {number}");
     }
 }
+
+#[test]
+fn a_flushed_datastore_is_no_source_for_one_that_has_only_lost_its_log() {
+    for (racks, keeps_logs) in [(2, true), (3, true), (2, false)] {
+        let [right, wrong] = with_and_without(Rule::FlushedSource, || {
+            let mut world = cluster(&[racks], false);
+            write(&mut world, "old", 40, "");
+            world.run(5000);
+            world.kill(0, true);
+            world.lose_files(0, false);
+            assert_eq!(ask(&mut world, 1, 1, "SET old0 2"), "+OK\r\n");
+            for at in 1..racks {
+                world.flush_datastore(at, Some(0));
+                if !keeps_logs {
+                    world.kill(at, true);
+                    world.lose_files(at, false);
+                    world.start(at);
+                }
+            }
+            world.run(2000);
+            world.start(0);
+            world.run(6000);
+            counts(&mut world)
+        });
+        assert!(right == vec![40; racks] && wrong[0] <= 1, "{keeps_logs}: {right:?} {wrong:?}");
+    }
+}

@@ -54,6 +54,10 @@ impl KeyCounts {
         self.0.len().try_into().unwrap_or(u8::MAX)
     }
 
+    pub fn total(&self) -> u64 {
+        self.0.iter().map(|[keys, _]| *keys).fold(0, u64::saturating_add)
+    }
+
     pub fn of(&self, class: Class) -> u64 {
         self.0.get(usize::from(class.database)).map_or(0, |counts| counts[usize::from(class.has_deadline)])
     }

@@ -111,6 +111,8 @@ pub enum Rule {
     Overruled,
     /// A datastore that lacks dropped entries ranks below one that the logs can bring up to date.
     GapRank,
+    /// A flushed datastore is no source for an incomplete replica that still has the keys.
+    FlushedSource,
     /// A cache deletes the items of which no replica has a certain value.
     CacheDoubt,
 }

@@ -289,6 +289,10 @@ impl Replica {
         if !cx.members.is_replica(cx.id) {
             return;
         }
+        // The marker of a flushed datastore still names all entries.
+        if self.audit.is_outnumbered(cx) {
+            self.phase.on_shortfall();
+        }
         let score_of = |id| match id == cx.id {
             true => score(self.phase.content(self.store.floor())),
             false => cx.peers.report(id, cx.now).and_then(|report| score(report.content)),

@@ -5,7 +5,8 @@
 //! 2. It then asks each witness for a sample of the shard's keys (`samples`), and looks for them when it has the same entries.
 //! 3. If it lacks over half of each sample, it is rebuilt. That rebuild keeps the keys that only this datastore has.
 //!
-//! A flush that `outside_flushes` has noticed needs no suspicious count, and a single missing key proves the loss.
+//! A flush that `outside_flushes` has noticed needs no suspicious count, and a single missing key proves the loss. An
+//! incomplete replica gives no sample, so its count decides if no complete one can show the loss.
 //!
 //! The replica serves meanwhile, unless its datastore may just have restarted or was emptied. It begins to be a source only after a new count,
 //! and each batch that reads keys for other replicas counts, too. So the absence of a lost key reaches no other replica.
@@ -24,7 +25,7 @@ use crate::context::Context;
 use crate::dirty::ANSWER_TIMEOUT;
 use crate::effect::{ABSENT, integer};
 use crate::key_counts::{Class, KeyCounts, MISSING_MIN, OwnCount, scale};
-use crate::message::{Message, Sample};
+use crate::message::{Content, Message, Sample};
 use crate::peers::REPORT_PERIOD;
 use crate::position::NodeId;
 use crate::replica::Replica;
@@ -175,6 +176,20 @@ impl Audit {
         self.awaits_witness || self.check.as_ref().is_some_and(doubts)
     }
 
+    /// Returns true if a flush has left the datastore with under half of the keys of a replica that needs a source.
+    pub fn is_outnumbered(&self, view: &View) -> bool {
+        let Some(own) = &self.counts else { return false };
+        self.flushes.is_urgent()
+            && Rule::FlushedSource.holds()
+            && view.reachable().any(|(_, report)| {
+                let Content::Partial { keys: keys @ 1.., .. } = report.content else { return false };
+                // A new log begins with the oldest version, whose reports have only the datastore's unscaled total.
+                let has_counts = report.history.clock.is_some();
+                let theirs = if has_counts { report.history.keys.total() } else { scale(keys, &view.ring.own) };
+                report.history.set_aside.is_none() && own.total() < theirs.div_ceil(2)
+            })
+    }
+
     /// A new connection has got this reply to INFO.
     pub fn on_greeting(&mut self, info: &[u8], evicts: bool, view: &View) {
         (self.new_until, self.check) = (view.now + NEW_FOR, None);
@@ -241,9 +256,10 @@ impl Audit {
             check.own.is_new = self.flushes.is_urgent();
             return;
         }
-        let next = self.flushes.next_comparison(view);
+        let is_outnumbered = self.is_outnumbered(view);
+        let next = self.flushes.next_comparison(is_outnumbered, view);
         let is_open = next.is_some() || self.flushes.is_urgent() || self.flushes.has_uncompared();
-        self.awaits_witness = is_open && view.others().any(|one| may_have_keys(one.id, view));
+        self.awaits_witness = is_open && (is_outnumbered || view.others().any(|one| may_have_keys(one.id, view)));
         if let Some((database, witness)) = next {
             let class = Class { database, has_deadline: false };
             let own = ClassState::default().own_count(counts.of(class), evicted, self.flushes.is_urgent());
@@ -319,6 +335,9 @@ impl Replica {
             self.audit.new_until = cx.now + NEW_FOR;
         }
         self.audit.begin_check_if_due(self.dirty.stale().wants_any(), cx);
+        if self.audit.check.is_none() && self.session.is_idle() && self.audit.is_outnumbered(cx) {
+            return self.on_shortfall("another client has flushed its datastore", cx);
+        }
         match &mut self.audit.check {
             Some(Check { step: step @ Step::Due, witnesses, at, class, cursor, .. }) => {
                 let id = cx.random.u64(..);
@@ -331,15 +350,19 @@ impl Replica {
                     false => "its datastore has under half of the keys that the other replicas have",
                     true => "its datastore has under half of the keys with deadlines: check its clock",
                 };
-                self.lose_wholeness(why, cx);
-                self.phase.on_shortfall();
-                (self.audit.check, self.audit.scans, self.audit.classes) = Default::default();
-                self.audit.flushes.on_rebuild();
-                cx.counts.shortfalls += 1;
+                self.on_shortfall(why, cx);
             }
             None if cx.now < self.audit.counts_at && !self.audit.awaits_witness => self.release_scans(cx),
             _ => {}
         }
+    }
+
+    fn on_shortfall(&mut self, why: &str, cx: &mut Context) {
+        self.lose_wholeness(why, cx);
+        self.phase.on_shortfall();
+        (self.audit.check, self.audit.scans, self.audit.classes) = Default::default();
+        self.audit.flushes.on_rebuild();
+        cx.counts.shortfalls += 1;
     }
 
     fn release_scans(&mut self, view: &View) {

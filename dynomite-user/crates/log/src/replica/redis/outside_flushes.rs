@@ -182,14 +182,15 @@ impl OutsideFlushes {
         self.suspects.values().any(|suspect| suspect.compared.is_empty())
     }
 
-    /// Returns the next database to compare, and the replica for that.
-    pub fn next_comparison(&mut self, view: &View) -> Option<(u8, NodeId)> {
+    /// Returns the next database to compare, and the replica for that. `is_outnumbered`: see `Audit::is_outnumbered`.
+    pub fn next_comparison(&mut self, is_outnumbered: bool, view: &View) -> Option<(u8, NodeId)> {
         let witnesses =
             || view.sources().map(|(member, _)| member.id).filter(|id| view.peers.gives_samples(*id, view.now));
         let next = |suspect: &Suspect| witnesses().find(|id| !suspect.compared.contains(id));
         let is_awaited = |suspect: &Suspect| {
             let mut others = view.others().map(|member| member.id);
-            !suspect.is_cleared && others.any(|id| !suspect.compared.contains(&id) && may_have_keys(id, view))
+            !suspect.is_cleared
+                && (is_outnumbered || others.any(|id| !suspect.compared.contains(&id) && may_have_keys(id, view)))
         };
         self.suspects.retain(|_, suspect| {
             suspect.compared.is_empty() || next(suspect).is_some() || is_awaited(suspect) && Rule::AbsentWitness.holds()
