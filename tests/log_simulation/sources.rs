@@ -161,3 +161,27 @@ fn a_datastore_with_more_entries_and_a_gap_does_not_become_the_source() {
     };
     assert_eq!(with_and_without(Rule::GapRank, case), [true, false]);
 }
+
+#[test]
+fn the_remnant_of_an_expired_or_evicted_key_is_no_unlogged_write() {
+    for (policy, first) in [(Policy::NoEviction, "SET n 10 PX 4000"), (Policy::AllKeys, "SET n 10")] {
+        let [right, wrong] = with_and_without(Rule::Remnant, || {
+            let mut world = cluster(&[3], false);
+            let at = (world.leader().unwrap() + 1) % 3;
+            let other = (at + 1) % 3;
+            world.nodes[at].policy = policy;
+            assert_eq!(ask(&mut world, other, 0, first), "+OK\r\n");
+            isolate(&mut world, at);
+            assert_eq!(ask(&mut world, other, 0, "EXPIRE n 1000;INCR n"), ":1\r\n:11\r\n");
+            for _ in 0..3 {
+                ask(&mut world, at, 1, "INCR own");
+            }
+            world.evict_key(at, b"n");
+            world.run(2000);
+            return_without_log(&mut world, at);
+            assert_eq!(keys(&mut world), ["n", "own"]);
+            values(&mut world, "n")
+        });
+        assert_eq!([right, wrong], [["11"; 3], ["1"; 3]], "{policy:?}");
+    }
+}

@@ -113,6 +113,8 @@ pub enum Rule {
     GapRank,
     /// A flushed datastore is no source for an incomplete replica that still has the keys.
     FlushedSource,
+    /// A rebuild that keeps unlogged writes does not keep the last updates of a key that it has lost.
+    Remnant,
     /// A cache deletes the items of which no replica has a certain value.
     CacheDoubt,
 }

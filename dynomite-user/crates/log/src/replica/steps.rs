@@ -16,6 +16,7 @@ use crate::effect::{ABSENT, UNPROBED, integer};
 use crate::merge::{Setting, has_kept, judge_probe, may_have_expired};
 use crate::message::{Image, Trouble};
 use crate::position::Vector;
+use crate::rules::Rule;
 
 const DENSE: &[u8] = b"$1\r\n\0\r\n";
 
@@ -95,6 +96,12 @@ impl Replica {
             self.mark_dirty(key, if self.phase.is_whole() { trouble } else { Trouble::Tainted }, cx);
         }
         self.dirty.on_probe(key, here == ABSENT, has_kept(here, there, setting));
+        // Later updates create an expired or evicted key again, and that remnant must not pass for an unlogged write.
+        let has_expired = extension.is_some() && may_have_expired(there, cx.wall_micros / 1000);
+        let is_lost = here == ABSENT && there != ABSENT && (has_expired || setting.may_be_evicted);
+        if is_lost && self.identity.may_have_newer(key) && Rule::Remnant.holds() {
+            self.dirty.set_examined(key);
+        }
         if let Some(deadline) = extension {
             let is_alive = here == there && self.phase.is_whole() || here == FAR;
             if is_alive {
