@@ -54,7 +54,7 @@ fn counts(world: &mut World) -> Vec<usize> {
     world.nodes.iter_mut().map(|node| node.datastore.keys(millis).len()).collect()
 }
 
-fn stop(world: &mut World, at: usize) {
+pub fn stop(world: &mut World, at: usize) {
     (world.nodes[at].is_stopping, world.nodes[at].has_news) = (true, true);
     world.run(2500);
     assert!(world.nodes[at].writer.is_none());

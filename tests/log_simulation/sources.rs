@@ -185,3 +185,31 @@ fn the_remnant_of_an_expired_or_evicted_key_is_no_unlogged_write() {
         assert_eq!([right, wrong], [["11"; 3], ["1"; 3]], "{policy:?}");
     }
 }
+
+#[test]
+fn a_new_log_begins_at_the_replica_that_has_all_that_its_datastore_lacks() {
+    // The replica with the long log is heard at once, or a moment after the other one.
+    for delay in [0, 300] {
+        let case = || {
+            let mut world = cluster(&[3], true);
+            assert_eq!(ask(&mut world, 0, 0, "SET old 1"), "+OK\r\n");
+            world.run(5000);
+            isolate(&mut world, 2);
+            for _ in 0..3 {
+                ask(&mut world, 2, 2, "INCR own");
+            }
+            world.kill(2, false);
+            assert_eq!(ask(&mut world, 0, 0, "SET missed 1"), "+OK\r\n");
+            // The next log of this node begins at its sealed marker.
+            crate::histories::stop(&mut world, 0);
+            world.start(0);
+            world.run(2500);
+            world.cuts.clear();
+            world.nodes[1].paused_until = world.now + delay;
+            world.start(2);
+            world.run(5000);
+            !has_diverged(&world) && values(&mut world, "own") == ["3"; 3]
+        };
+        assert_eq!(with_and_without(Rule::LowFloor, case), [true, false], "{delay} ms");
+    }
+}

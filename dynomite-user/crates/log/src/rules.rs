@@ -115,6 +115,8 @@ pub enum Rule {
     FlushedSource,
     /// A rebuild that keeps unlogged writes does not keep the last updates of a key that it has lost.
     Remnant,
+    /// A new log begins at a floor that its datastore has reached, if any replica has such a log.
+    LowFloor,
     /// A cache deletes the items of which no replica has a certain value.
     CacheDoubt,
 }

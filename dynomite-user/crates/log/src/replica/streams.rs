@@ -11,6 +11,7 @@ use super::Replica;
 use crate::context::Context;
 use crate::coverage::Branch;
 use crate::entry::Entry;
+use crate::marker::Marker;
 use crate::message::{Content, Message, ReplicaReport};
 use crate::position::{NodeId, Origin, Vector};
 use crate::record::Record;
@@ -296,8 +297,13 @@ impl Replica {
         match gap.filter(|floor| !self.is_supplied(floor, true, cx) && !is_bridged(floor)) {
             Some(floor) => {
                 Branch::GapWhileWhole.record_if(|| self.phase.is_whole());
-                if cx.now.since(*self.streams.gap_since.get_or_insert(cx.now)) >= GAP_TIMEOUT || !self.phase.is_whole()
-                {
+                let is_overdue = cx.now.since(*self.streams.gap_since.get_or_insert(cx.now)) >= GAP_TIMEOUT;
+                // A skip past the datastore's position would keep its unlogged writes from being merged.
+                let lower = cx.reachable().find(|(_, one)| is_ahead(one) && !self.may_open_gap(&one.floor));
+                let awaits_lower =
+                    lower.is_none() && (!self.session.has_answered() || cx.reachable().count() < cx.others().count());
+                let floor = lower.map_or(floor, |(_, report)| report.floor.clone());
+                if is_overdue || !self.phase.is_whole() && !awaits_lower {
                     // A side that has had no leader keeps all its entries, and the other one may have quorum writes.
                     let is_replaceable = self.phase.is_whole() && self.election.voters().is_empty();
                     self.lose_wholeness("the other replicas no longer have the entries that it lacks", cx);
@@ -313,6 +319,17 @@ impl Replica {
             None => self.streams.gap_since = None,
         }
         source.into_iter().for_each(|source| self.fetch(source, cx));
+    }
+
+    /// Returns true if the datastore of an incomplete replica may follow this log now, and could not after a skip to `floor`.
+    fn may_open_gap(&self, floor: &Vector) -> bool {
+        if self.phase.is_whole() || !Rule::LowFloor.holds() {
+            return false;
+        }
+        match self.phase.claim().map(Marker::reached) {
+            Some(reached) => reached.includes(self.store.floor()) && !reached.includes(floor),
+            None => !self.session.has_answered(),
+        }
     }
 
     fn can_fetch_from(&self, report: &ReplicaReport) -> bool {
