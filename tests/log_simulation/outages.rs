@@ -352,3 +352,24 @@ fn a_minority_refuses_writes_only_when_neither_memory_nor_disk_holds_their_keys(
         assert_eq!((keys(&mut world).len(), lost(&world)), (written, 0), "disk {disk_factor}");
     }
 }
+
+#[test]
+fn a_replica_that_was_rebuilt_during_an_outage_keeps_a_later_update_that_it_has_reduced() {
+    let [right, wrong] = with_and_without(Rule::LaterReduced, || {
+        let mut world = start(&[1, 1, 1], SMALL_DISK);
+        cut(&mut world, 1);
+        ask(&mut world, 0, 0, "SET n 100");
+        overflow(&mut world, 2);
+        world.kill(1, true);
+        world.lose_files(1, false);
+        world.start(1);
+        world.run(8000);
+        ask(&mut world, 2, 2, "INCR n");
+        overflow(&mut world, 2);
+        world.cuts.clear();
+        assert_eq!(keys(&mut world).len(), 101);
+        (read(&mut world, "GET n"), lost(&world))
+    });
+    assert!(right.1 > 0 && right.0 == "1", "{right:?}");
+    assert_eq!(wrong, ("100".to_owned(), 0));
+}

@@ -117,6 +117,8 @@ pub enum Rule {
     Remnant,
     /// A new log begins at a floor that its datastore has reached, if any replica has such a log.
     LowFloor,
+    /// A value that ends with an earlier write does not replace one with a later reduced write.
+    LaterReduced,
     /// A cache deletes the items of which no replica has a certain value.
     CacheDoubt,
 }

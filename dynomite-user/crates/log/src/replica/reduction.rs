@@ -305,7 +305,17 @@ impl Replica {
                 && effect.has_key()
                 && !effect.is_image()
                 && (self.reduced.is_flushed(&effect.key, entry.stamp()) || is_overwritten() && Rule::Reduction.holds());
-            return Verdict { effect: Some(effect).filter(|_| !is_void), dropped, ..Verdict::default() };
+            // An overwrite would undo a known later update, which cannot be repeated.
+            let needs_copy = dropped == Dropped::Unknown
+                && !is_void
+                && effect.has_key()
+                && effect.overwrites()
+                && self.reduced.get(&effect.key).is_some_and(|one| one.last > entry.stamp())
+                && Rule::LaterReduced.holds();
+            if needs_copy {
+                self.mark_as_ahead(&effect.key, entry, cx);
+            }
+            return Verdict { effect: (!is_void && !needs_copy).then_some(effect), dropped, ..Verdict::default() };
         }
         let key = effect.key.clone();
         let is_overruled = self.dirty.stale().get(&key) >= Some(Staleness::Ahead)
