@@ -6,7 +6,7 @@
 use crate::faults::Fault;
 use crate::features::Feature;
 use crate::model::{Level, Request, is_read, is_simple};
-use crate::schedule::{Injected, Run, STABLE_FAULTS};
+use crate::schedule::{Injected, Run};
 use crate::verdict::{KeyCase, Kind};
 
 /// A node looks for a flush once a second, at the time of its next report.
@@ -27,22 +27,13 @@ pub struct Evidence<'a> {
     pub key: Option<&'a KeyCase<'a>>,
 }
 
-pub const KNOWN: &[Known] = &[
-    Known {
-        name: "flushed datastore serves until it is noticed",
-        description: "A flush is noticed after a second at `dc_one`, and at every level only once the log has version 8.",
-        kinds: &[Kind::Value, Kind::Differing],
-        applies: |evidence| evidence.meets_unnoticed_flush(),
-        example: (&[Feature::Flushes], &[Fault::FlushKeys], 0),
-    },
-    Known {
-        name: "flush during a rebuild is noticed late",
-        description: "The datastore's last count of keys is 0, so it serves at every level until a sample shows the flush.",
-        kinds: &[Kind::Value, Kind::Differing],
-        applies: |evidence| evidence.meets_flushed_rebuild(),
-        example: (&[Feature::SeveralLosses], &[Fault::DatastoreEmptied, Fault::FlushKeys], STABLE_FAULTS + 11),
-    },
-];
+pub const KNOWN: &[Known] = &[Known {
+    name: "flushed datastore serves until it is noticed",
+    description: "A flush is noticed after a second at `dc_one`, and at every level only once the log has version 8.",
+    kinds: &[Kind::Value, Kind::Differing],
+    applies: |evidence| evidence.meets_unnoticed_flush(),
+    example: (&[Feature::Flushes], &[Fault::FlushKeys], 0),
+}];
 
 pub fn find(kind: Kind, evidence: &Evidence<'_>) -> Option<&'static Known> {
     KNOWN.iter().find(|known| known.kinds.contains(&kind) && (known.applies)(evidence))
@@ -54,13 +45,6 @@ impl Evidence<'_> {
         request.datacenter == self.run.world.nodes[flush.node].place.datacenter
             && request.began <= flush.at + FLUSH_NOTICED_MILLIS
             && request.ended() >= flush.at
-    }
-
-    fn meets_flushed_rebuild(&self) -> bool {
-        let Some(case) = self.key else { return false };
-        let history = &case.key.history;
-        let mut flushes = self.run.injected.iter().filter(|one| one.meets_rebuild && history[0].began <= one.at);
-        flushes.any(|flush| history.iter().any(|request| self.follows_closely(request, flush)))
     }
 
     /// Returns true if a request without a leader may have met the key in a flushed datastore, or the log had no detection yet.

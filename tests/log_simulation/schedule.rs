@@ -78,8 +78,6 @@ pub struct Injected {
     pub fault: Fault,
     /// False for a flush at a node that uses an older version of the log.
     pub is_newest: bool,
-    /// True for a flush of a datastore that is being rebuilt.
-    pub meets_rebuild: bool,
 }
 
 pub struct Run {
@@ -373,10 +371,8 @@ impl Run {
             self.timeline.on_ring_change(fault == Fault::Move);
         }
         let status = (fault == Fault::FlushKeys).then(|| world.nodes[at].writer.as_ref().map(|writer| writer.status()));
-        let status = status.flatten();
-        let meets_rebuild = status.as_ref().is_some_and(|status| status.is_rebuilding);
-        let is_newest = status.is_none_or(|status| status.version == dynomite_log::Version::NEWEST);
-        self.injected.push(Injected { at: world.now, node: at, fault, is_newest, meets_rebuild });
+        let is_newest = status.flatten().is_none_or(|status| status.version == dynomite_log::Version::NEWEST);
+        self.injected.push(Injected { at: world.now, node: at, fault, is_newest });
         inject(fault, at, world);
         self.timeline.observe(world);
     }

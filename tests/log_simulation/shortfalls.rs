@@ -429,3 +429,24 @@ fn a_flushed_datastore_is_no_source_for_one_that_has_only_lost_its_log() {
         assert!(right == vec![40; racks] && wrong[0] <= 1, "{keeps_logs}: {right:?} {wrong:?}");
     }
 }
+
+#[test]
+fn a_datastore_that_is_flushed_during_its_rebuild_is_not_ready_without_its_keys() {
+    let [right, wrong] = with_and_without(Rule::FlushedRebuild, || {
+        let mut world = cluster(&[1, 1], false);
+        // The keys are too few for the counts to show their loss.
+        write(&mut world, "k", 3, "");
+        world.empty_datastore(1);
+        while counts(&mut world)[1] == 0 {
+            assert!(world.now < 20_000);
+            world.step();
+        }
+        assert!(status(&world, 1).is_rebuilding);
+        world.flush_datastore(1, Some(0));
+        world.send(1, 1, &[words(QUORUM), words("EXISTS k0 k1 k2")].concat());
+        world.run(6000);
+        replies(&mut world, 1)
+    });
+    assert_eq!(right, "+OK\r\n:3\r\n");
+    assert!(wrong.starts_with("+OK\r\n:") && wrong != right, "{wrong}");
+}

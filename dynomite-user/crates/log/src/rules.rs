@@ -119,6 +119,8 @@ pub enum Rule {
     LowFloor,
     /// A value that ends with an earlier write does not replace one with a later reduced write.
     LaterReduced,
+    /// A datastore that is flushed during its rebuild does not serve before it is compared.
+    FlushedRebuild,
     /// A cache deletes the items of which no replica has a certain value.
     CacheDoubt,
 }

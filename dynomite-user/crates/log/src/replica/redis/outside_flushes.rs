@@ -34,6 +34,8 @@ pub struct OutsideFlushes {
     /// The datastore's count of flushes at the last INFO, and those of this replica since. `None`: it does not tell.
     expected: Option<u64>,
     sizes: [Size; Database::COUNT_MAX as usize],
+    /// A rebuild has written keys since the last INFO, so the sizes cannot show what a flush has deleted.
+    is_refilled: bool,
     /// The term of the last decision that has read a size.
     term: Option<Term>,
     /// The databases that may have been flushed.
@@ -126,10 +128,12 @@ impl OutsideFlushes {
             databases.of_datastore(number).into_iter().for_each(|one| sizes[usize::from(one.number())].keys = keys);
         }
         let count = count_flushes(info);
+        let is_refilled = std::mem::take(&mut self.is_refilled);
         if self.is_unexpected(count, 0) {
             // An empty database may only be unused, so it stops the service only if it had keys.
             let before = self.sizes.map(|size| Size { is_outdated: false, ..size });
-            let has_fallen = |number: u8| before[usize::from(number)].may_be_flushed(sizes[usize::from(number)].keys);
+            let has_fallen =
+                |number: u8| is_refilled || before[usize::from(number)].may_be_flushed(sizes[usize::from(number)].keys);
             self.suspect_all(databases, has_evicted, has_fallen);
         }
         (self.expected, self.sizes) = (count, sizes);
@@ -219,6 +223,7 @@ impl OutsideFlushes {
         }
         // The sizes of a follower are up to a second old.
         let mut asks = flight.term.is_some() && std::mem::replace(&mut self.term, flight.term) != flight.term;
+        asks |= self.is_refilled;
         for (database, at, keys) in &mut check.sizes {
             let before = self.sizes[usize::from(*database)];
             *keys = Frames(replies).nth(*at).and_then(integer).and_then(|keys| u64::try_from(keys).ok());
@@ -293,6 +298,9 @@ impl Replica {
         }
         if flight.has_writes || !flight.steps.is_empty() {
             flushes.sizes.iter_mut().for_each(|size| size.is_outdated = true);
+        }
+        if self.phase.is_rebuilding() && !flight.steps.is_empty() && Rule::FlushedRebuild.holds() {
+            flushes.is_refilled = true;
         }
         if has_met_flush {
             let is_used = |number: u8| check.sizes.iter().any(|(database, ..)| *database == number);
