@@ -144,6 +144,7 @@ fn a_datastore_with_more_entries_and_a_gap_does_not_become_the_source() {
     let case = || {
         let mut world = cluster(&[1, 1], false);
         outages::cut(&mut world, 1);
+        assert_eq!(ask(&mut world, 1, 1, "SET dropped earlier"), "+OK\r\n");
         assert_eq!(ask(&mut world, 0, 0, "SET dropped 1"), "+OK\r\n");
         crate::histories::overflow(&mut world, 0);
         for _ in 0..20 {
@@ -159,7 +160,9 @@ fn a_datastore_with_more_entries_and_a_gap_does_not_become_the_source() {
         assert_eq!(values(&mut world, "n"), ["20"; 2]);
         values(&mut world, "dropped") == ["1"; 2] && outages::lost(&world) == 0
     };
-    assert_eq!(with_and_without(Rule::GapRank, case), [true, false]);
+    for rule in [Rule::GapRank, Rule::SourceStamps] {
+        assert_eq!(with_and_without(rule, case), [true, false], "{rule:?}");
+    }
 }
 
 #[test]

@@ -121,6 +121,8 @@ pub enum Rule {
     LaterReduced,
     /// A datastore that is flushed during its rebuild does not serve before it is compared.
     FlushedRebuild,
+    /// A datastore that becomes the source keeps the stamps of its reduced writes.
+    SourceStamps,
     /// A cache deletes the items of which no replica has a certain value.
     CacheDoubt,
 }

@@ -370,9 +370,20 @@ impl Replica {
         // The log keeps the entries that it has, because concurrent ones are merged by their stamps.
         let mut floor = had.filtered(|origin, last| last > self.store.logged().get(origin));
         floor.join(&given_up);
+        // The other side of an outage may have writes that only the reduced stamps can merge. Those stamps still describe a
+        // datastore without a gap or unlogged writes. A complete replica would use them to avoid its rebuild.
+        let is_described = floor.is_empty() && had.includes(self.store.floor());
+        let are_all_rebuilt = unheard.is_empty() && cx.sources().next().is_none();
         // An entry that no log has stands for these keys. So every other replica sees that it needs a rebuild.
         floor.set(Origin::random(&mut cx.random), 1);
-        self.skip_to(&floor, cx);
+        if self.reduced.is_active() && is_described && are_all_rebuilt && Rule::SourceStamps.holds() {
+            self.pass_entries(&floor, cx);
+            self.reduced.forget_files(&floor);
+            self.record_state(self.store.floor().clone(), cx);
+            self.files.begin_soon();
+        } else {
+            self.skip_to(&floor, cx);
+        }
         self.applied.join(&floor);
         self.applied.join(&had);
         self.identity.set_unlogged(None);
