@@ -7,6 +7,7 @@ use dynomite_tests::resp::{request, words};
 
 use crate::datastore::{OWN_DATABASE, Policy};
 use crate::histories::{QUORUM, cluster, isolate, status, values, with_and_without};
+use crate::host::Restored;
 use crate::outages;
 use crate::shards::{ask, keys};
 use crate::world::World;
@@ -215,4 +216,23 @@ fn a_new_log_begins_at_the_replica_that_has_all_that_its_datastore_lacks() {
         };
         assert_eq!(with_and_without(Rule::LowFloor, case), [true, false], "{delay} ms");
     }
+}
+
+#[test]
+fn a_key_that_only_a_rebuilt_replica_has_kept_is_not_reported_as_lost() {
+    let case = || {
+        let mut world = cluster(&[2], false);
+        assert_eq!(ask(&mut world, 0, 0, "SET k 1 PX 1500"), "+OK\r\n");
+        let snapshot = world.snapshot(0);
+        assert_eq!(ask(&mut world, 0, 0, "EXPIRE k 1000"), ":1\r\n");
+        world.kill(1, true);
+        world.lose_files(1, false);
+        world.run(1500);
+        world.restore(0, &snapshot, Restored::Datastore);
+        world.run(500);
+        world.start(1);
+        assert_eq!(keys(&mut world), ["k"]);
+        outages::lost(&world)
+    };
+    assert_eq!(with_and_without(Rule::Survivor, case), [0, 1]);
 }

@@ -123,6 +123,8 @@ pub enum Rule {
     FlushedRebuild,
     /// A datastore that becomes the source keeps the stamps of its reduced writes.
     SourceStamps,
+    /// A key that has expired too early is not reported as lost if another replica has kept it.
+    Survivor,
     /// A cache deletes the items of which no replica has a certain value.
     CacheDoubt,
 }

@@ -121,6 +121,10 @@ impl Replica {
             // A sender with a slower clock may have kept other updates of a life that is over here.
             sequence.iter_mut().for_each(|merged| merged.lacks |= merged.is_over && logged.is_some());
             sequence.retain(|_| Rule::ImageReplay.holds());
+            // The sender has kept the key that expired here. The copy may stay in doubt, but the key is not lost.
+            if !restore.is_deletion() && trouble < Some(Trouble::Lacks) && Rule::Survivor.holds() {
+                self.replay.on_extended(&key, extended_to);
+            }
             flight.push_insertions_of(&key);
             let bare = flight.batch.select_for(&key);
             flight.batch.push(&restore.command_for_datastore());
