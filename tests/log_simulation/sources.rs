@@ -6,7 +6,9 @@ use dynomite_ring::PeerId;
 use dynomite_tests::resp::{request, words};
 
 use crate::datastore::{OWN_DATABASE, Policy};
-use crate::histories::{QUORUM, cluster, isolate, status, with_and_without};
+use crate::histories::{QUORUM, cluster, isolate, status, values, with_and_without};
+use crate::host::Restored;
+use crate::outages;
 use crate::shards::{ask, keys};
 use crate::world::World;
 
@@ -68,7 +70,7 @@ fn own_writes_beside_a_void_decision_are_set_aside_after_the_loss_of_their_log()
     world.run(3000);
     assert!(has_diverged(&world) && world.may_have_wrong_keys(leader));
     assert!(!world.may_have_wrong_keys((leader + 1) % 3));
-    assert_eq!(crate::histories::values(&mut world, "own")[leader], "2");
+    assert_eq!(values(&mut world, "own")[leader], "2");
 }
 
 /// The leader is cut off with an open decision. The other two lose their logs, and with them the last writes of one of them.
@@ -89,7 +91,7 @@ fn recovers_without_two_logs() -> bool {
     return_without_log(&mut world, author);
     world.start(other);
     world.run(5000);
-    world.is_settled(true) && crate::histories::values(&mut world, "n") == ["4"; 3]
+    world.is_settled(true) && values(&mut world, "n") == ["4"; 3]
 }
 
 #[test]
@@ -135,5 +137,102 @@ fn the_only_replica_reports_no_loss_after_a_flush_of_its_marker() {
     assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":2\r\n");
     world.run(3000);
     assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":3\r\n");
-    assert_eq!(crate::outages::lost(&world), 0);
+    assert_eq!(outages::lost(&world), 0);
+}
+
+#[test]
+fn a_datastore_with_more_entries_and_a_gap_does_not_become_the_source() {
+    let case = || {
+        let mut world = cluster(&[1, 1], false);
+        outages::cut(&mut world, 1);
+        assert_eq!(ask(&mut world, 1, 1, "SET dropped earlier"), "+OK\r\n");
+        assert_eq!(ask(&mut world, 0, 0, "SET dropped 1"), "+OK\r\n");
+        crate::histories::overflow(&mut world, 0);
+        for _ in 0..20 {
+            ask(&mut world, 1, 1, "INCR n");
+        }
+        for at in 0..2 {
+            world.flush_datastore(at, Some(OWN_DATABASE));
+            world.send(at, at, &words("SET last 1"));
+        }
+        world.run(1000);
+        world.cuts.clear();
+        world.run(8000);
+        assert_eq!(values(&mut world, "n"), ["20"; 2]);
+        values(&mut world, "dropped") == ["1"; 2] && outages::lost(&world) == 0
+    };
+    for rule in [Rule::GapRank, Rule::SourceStamps] {
+        assert_eq!(with_and_without(rule, case), [true, false], "{rule:?}");
+    }
+}
+
+#[test]
+fn the_remnant_of_an_expired_or_evicted_key_is_no_unlogged_write() {
+    for (policy, first) in [(Policy::NoEviction, "SET n 10 PX 4000"), (Policy::AllKeys, "SET n 10")] {
+        let [right, wrong] = with_and_without(Rule::Remnant, || {
+            let mut world = cluster(&[3], false);
+            let at = (world.leader().unwrap() + 1) % 3;
+            let other = (at + 1) % 3;
+            world.nodes[at].policy = policy;
+            assert_eq!(ask(&mut world, other, 0, first), "+OK\r\n");
+            isolate(&mut world, at);
+            assert_eq!(ask(&mut world, other, 0, "EXPIRE n 1000;INCR n"), ":1\r\n:11\r\n");
+            for _ in 0..3 {
+                ask(&mut world, at, 1, "INCR own");
+            }
+            world.evict_key(at, b"n");
+            world.run(2000);
+            return_without_log(&mut world, at);
+            assert_eq!(keys(&mut world), ["n", "own"]);
+            values(&mut world, "n")
+        });
+        assert_eq!([right, wrong], [["11"; 3], ["1"; 3]], "{policy:?}");
+    }
+}
+
+#[test]
+fn a_new_log_begins_at_the_replica_that_has_all_that_its_datastore_lacks() {
+    // The replica with the long log is heard at once, or a moment after the other one.
+    for delay in [0, 300] {
+        let case = || {
+            let mut world = cluster(&[3], true);
+            assert_eq!(ask(&mut world, 0, 0, "SET old 1"), "+OK\r\n");
+            world.run(5000);
+            isolate(&mut world, 2);
+            for _ in 0..3 {
+                ask(&mut world, 2, 2, "INCR own");
+            }
+            world.kill(2, false);
+            assert_eq!(ask(&mut world, 0, 0, "SET missed 1"), "+OK\r\n");
+            // The next log of this node begins at its sealed marker.
+            crate::histories::stop(&mut world, 0);
+            world.start(0);
+            world.run(2500);
+            world.cuts.clear();
+            world.nodes[1].paused_until = world.now + delay;
+            world.start(2);
+            world.run(5000);
+            !has_diverged(&world) && values(&mut world, "own") == ["3"; 3]
+        };
+        assert_eq!(with_and_without(Rule::LowFloor, case), [true, false], "{delay} ms");
+    }
+}
+
+#[test]
+fn a_key_that_only_a_rebuilt_replica_has_kept_is_not_reported_as_lost() {
+    let case = || {
+        let mut world = cluster(&[2], false);
+        assert_eq!(ask(&mut world, 0, 0, "SET k 1 PX 1500"), "+OK\r\n");
+        let snapshot = world.snapshot(0);
+        assert_eq!(ask(&mut world, 0, 0, "EXPIRE k 1000"), ":1\r\n");
+        world.kill(1, true);
+        world.lose_files(1, false);
+        world.run(1500);
+        world.restore(0, &snapshot, Restored::Datastore);
+        world.run(500);
+        world.start(1);
+        assert_eq!(keys(&mut world), ["k"]);
+        outages::lost(&world)
+    };
+    assert_eq!(with_and_without(Rule::Survivor, case), [0, 1]);
 }

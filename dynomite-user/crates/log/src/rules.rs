@@ -109,6 +109,22 @@ pub enum Rule {
     Bridge,
     /// A write that reduced writes overrule is reported as a loss.
     Overruled,
+    /// A datastore that lacks dropped entries ranks below one that the logs can bring up to date.
+    GapRank,
+    /// A flushed datastore is no source for an incomplete replica that still has the keys.
+    FlushedSource,
+    /// A rebuild that keeps unlogged writes does not keep the last updates of a key that it has lost.
+    Remnant,
+    /// A new log begins at a floor that its datastore has reached, if any replica has such a log.
+    LowFloor,
+    /// A value that ends with an earlier write does not replace one with a later reduced write.
+    LaterReduced,
+    /// A datastore that is flushed during its rebuild does not serve before it is compared.
+    FlushedRebuild,
+    /// A datastore that becomes the source keeps the stamps of its reduced writes.
+    SourceStamps,
+    /// A key that has expired too early is not reported as lost if another replica has kept it.
+    Survivor,
     /// A cache deletes the items of which no replica has a certain value.
     CacheDoubt,
 }

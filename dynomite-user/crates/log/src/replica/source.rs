@@ -1,8 +1,8 @@
 //! Finds the source for a datastore that needs keys, by the rule of `identity`. The datastore itself may turn out to be the source.
 //!
 //! If no replica is complete, the replicas wait until all are up. The one with the most entries, or else with the most keys, then
-//! becomes the source. A history that includes all others has the most entries. A cache at `dc_one` waits only for a
-//! while.
+//! becomes the source. A history that includes all others has the most entries. If a datastore lacks entries that the log has
+//! dropped, only its dropped entries count. A cache at `dc_one` waits only for a while.
 
 use std::time::Duration;
 
@@ -275,7 +275,7 @@ impl Replica {
     /// Returns true if all replicas are heard, and no other one that needs a source has more entries.
     fn is_furthest_ahead(&self, view: &View) -> bool {
         let content = |id| match view.peers.report(id, view.now) {
-            _ if id == view.id => self.phase.content(),
+            _ if id == view.id => self.phase.content(self.store.floor()),
             Some(report) if report.history.set_aside.is_some() => Content::Whole,
             report => report.map_or(Content::Unknown, |report| report.content),
         };
@@ -289,8 +289,12 @@ impl Replica {
         if !cx.members.is_replica(cx.id) {
             return;
         }
+        // The marker of a flushed datastore still names all entries.
+        if self.audit.is_outnumbered(cx) {
+            self.phase.on_shortfall();
+        }
         let score_of = |id| match id == cx.id {
-            true => score(self.phase.content()),
+            true => score(self.phase.content(self.store.floor())),
             false => cx.peers.report(id, cx.now).and_then(|report| score(report.content)),
         };
         let scores: Vec<_> = cx.members.replicas().map(|member| (score_of(member.id), member.id)).collect();
@@ -366,9 +370,20 @@ impl Replica {
         // The log keeps the entries that it has, because concurrent ones are merged by their stamps.
         let mut floor = had.filtered(|origin, last| last > self.store.logged().get(origin));
         floor.join(&given_up);
+        // The other side of an outage may have writes that only the reduced stamps can merge. Those stamps still describe a
+        // datastore without a gap or unlogged writes. A complete replica would use them to avoid its rebuild.
+        let is_described = floor.is_empty() && had.includes(self.store.floor());
+        let are_all_rebuilt = unheard.is_empty() && cx.sources().next().is_none();
         // An entry that no log has stands for these keys. So every other replica sees that it needs a rebuild.
         floor.set(Origin::random(&mut cx.random), 1);
-        self.skip_to(&floor, cx);
+        if self.reduced.is_active() && is_described && are_all_rebuilt && Rule::SourceStamps.holds() {
+            self.pass_entries(&floor, cx);
+            self.reduced.forget_files(&floor);
+            self.record_state(self.store.floor().clone(), cx);
+            self.files.begin_soon();
+        } else {
+            self.skip_to(&floor, cx);
+        }
         self.applied.join(&floor);
         self.applied.join(&had);
         self.identity.set_unlogged(None);
