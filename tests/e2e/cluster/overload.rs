@@ -141,17 +141,29 @@ fn pipelined_messages_follow_their_writes_and_take_no_quorum_round_each() {
 #[test]
 fn pipelined_transactions_publish_each_message_once() {
     const COUNT: usize = 1000;
-    let Some((cluster, follower)) = three_racks(Shape::log(1, 3, 1)) else { return };
-    let (mut client, mut subscriber) = (cluster.client(follower), cluster.client(follower));
-    subscriber.ask("SUBSCRIBE news");
-    let transaction = |count| ["MULTI", "INCR hits", &format!("PUBLISH news {count}"), "EXEC"].map(words).concat();
-    client.send(&(0..COUNT).flat_map(transaction).collect::<Vec<_>>());
-    for count in 0..COUNT {
-        assert_eq!(subscriber.reply().elements()[2].text(), count.to_string());
+    for (nodes, lines) in [
+        (1, "MULTI;INCR hits;PUBLISH news #;EXEC"),
+        (2, "MULTI;INCR hits;PUBLISH news #;EXEC;INCR hits"),
+        (2, "MULTI;INCR hits;EXEC;PUBLISH news #"),
+    ] {
+        let Some(cluster) = Cluster::start(at_quorum(Shape::log(1, 3, nodes))) else { return };
+        let mut subscribers: Vec<_> = cluster.members.iter().map(|member| member.node.client()).collect();
+        for subscriber in &mut subscribers {
+            subscriber.ask("SUBSCRIBE news");
+        }
+        let at = if nodes == 1 { (cluster.until_led() + 1) % 3 } else { cluster.owners("hits")[0] ^ 1 };
+        let step = |count: usize| lines.replace('#', &count.to_string()).split(';').flat_map(words).collect::<Vec<_>>();
+        let mut client = cluster.client(at);
+        client.send(&(0..COUNT).flat_map(step).collect::<Vec<_>>());
+        for subscriber in &mut subscribers {
+            for count in 0..COUNT {
+                assert_eq!(subscriber.reply().elements()[2].text(), count.to_string(), "{lines}");
+            }
+        }
+        let node = &cluster.members[at].node;
+        until("the calls are counted", || node.stat("calls_forwarded") > 0);
+        assert!(node.stat("calls_forwarded") < 100, "{} calls for {lines}", node.stat("calls_forwarded"));
     }
-    let node = &cluster.members[follower].node;
-    until("the calls are counted", || node.stat("calls_forwarded") > 0);
-    assert!(node.stat("calls_forwarded") < 100, "{} calls", node.stat("calls_forwarded"));
 }
 
 #[test]

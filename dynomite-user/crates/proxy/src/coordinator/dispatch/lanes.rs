@@ -40,6 +40,8 @@ pub(crate) struct Run {
     pub is_closed: bool,
     /// A request may add an element for which another client waits.
     pub may_push: bool,
+    /// A transaction has a PUBLISH.
+    pub has_messages: bool,
     /// The runs of other clients may have the same call.
     pub may_share: bool,
     /// While it may share: the number of its requests for which `dynomite_log::is_costly` holds.
@@ -91,13 +93,18 @@ impl Lanes {
     /// Adds a run to a lane. Unless it is closed, it joins the newest one there if both have the same level and database.
     pub fn append(&mut self, lane: Lane, run: Run) {
         let (is_closed, level, database) = (run.is_closed, run.call.level, run.call.database);
-        let joins = |last: &Run| !is_closed && last.call.level == level && last.call.database == database;
+        // The messages of a call's scripts leave after those of its transactions.
+        let has_messages = run.has_messages;
+        let joins = |Run { call, .. }: &Run| {
+            !is_closed && call.level == level && call.database == database && !(has_messages && call.has_scripts)
+        };
         let mut unplaced = Some(run);
         let last = self.run_for(lane, joins, || unplaced.take().expect("the run is placed once"));
         if let Some(run) = unplaced {
             last.frames.extend(run.frames);
             last.tickets.extend(run.tickets);
             last.may_share = false;
+            last.has_messages |= run.has_messages;
             last.may_push |= run.may_push;
             last.call.needs_leader |= run.call.needs_leader;
             last.call.has_writes |= run.call.has_writes;

@@ -21,6 +21,25 @@ fn within(bytes_max: usize, reply: Reply<'_>, protocol: Protocol) -> Reply<'_> {
     if reply.frame.len() > bytes_max { reply_too_large(protocol) } else { reply }
 }
 
+/// Returns the PUBLISH commands of the executed transactions among these requests.
+fn executed_messages(requests: &[u8], replies: &[u8]) -> Vec<u8> {
+    let (mut replies, mut messages) = (Frames(replies), Vec::new());
+    let mut transaction_start = None;
+    transaction::each(requests, |request| match (request.command.routing, transaction_start) {
+        (Routing::Stateful(Stateful::Multi), _) => transaction_start = Some(messages.len()),
+        (Routing::Stateful(Stateful::Exec), Some(start)) => {
+            transaction_start = None;
+            if !replies.next().is_some_and(transaction::is_executed) {
+                messages.truncate(start);
+            }
+        }
+        (_, Some(_)) if transaction::is_message(request) => messages.extend_from_slice(request.frame),
+        (_, Some(_)) => {}
+        (_, None) => _ = replies.next(),
+    });
+    messages
+}
+
 /// The answer to a call, as far as it concerns one run.
 struct Answer<'a> {
     replies: &'a Replies,
@@ -100,6 +119,9 @@ impl Coordinator {
         }
         let has_client = state.is_some();
         let turns = state.filter(|_| run.call.wait.is_some()).and_then(|state| state.logged.turns.take());
+        if run.has_messages {
+            self.publish_to_other_shards(&executed_messages(&run.call.frames, frames), run, now, effects);
+        }
         let mut rest = frames;
         let mut next_reply = || match ReplyScanner::default().scan(rest) {
             Scanned::Reply { len, is_error } => Reply { frame: rest.split_off(..len).unwrap_or_default(), is_error },
@@ -145,13 +167,7 @@ impl Coordinator {
             }
             let reply = within(reply_bytes_max, reply, Protocol::Resp);
             match self.flight.tickets.get(ticket).map(|entry| &entry.work) {
-                Some(Work::Transaction(_)) => {
-                    // A transaction with a message has a closed run of its own.
-                    if run.is_closed && transaction::is_executed(reply.frame) {
-                        self.publish_to_other_shards(&run.call.frames, run, now, effects);
-                    }
-                    self.on_stateful_reply(ticket, reply, now, effects);
-                }
+                Some(Work::Transaction(_)) => self.on_stateful_reply(ticket, reply, now, effects),
                 _ => self.close(ticket, reply, now, effects),
             }
         }

@@ -44,12 +44,13 @@ impl Coordinator {
         let (levels, is_resp3) = (state.levels.clone(), state.session.version() == Version::Resp3);
         let mut read_level = Level::One;
         let (mut has_writes, mut has_flush, mut has_scripts, mut scripts) = (false, false, false, Vec::new());
+        let mut has_messages = false;
         // A failed guard aborts its whole call.
         let mut is_alone = !guards.is_empty();
         transaction::each(&frames, |request| {
-            // The messages of a call reach other shards together, and a pop must leave an earlier push to its waiter.
-            is_alone |= transaction::is_message(request)
-                && (self.shards().count() > 1 || self.control.fence.has_transfer())
+            has_messages |= transaction::is_message(request);
+            // A transfer may divide the call's shard, and a pop must leave an earlier push to its waiter.
+            is_alone |= has_messages && self.control.fence.has_transfer()
                 || request.command.has(Flags::CHANGES_FUNCTIONS)
                 || self.pops_waited_key(request);
             has_writes |= request.command.kind == Kind::Write;
@@ -65,6 +66,7 @@ impl Coordinator {
         let level = if has_writes { call.level } else { call.level.max(read_level) };
         *call = Call { level, has_writes, has_flush, has_scripts, is_resp3, scripts, guards, ..std::mem::take(call) };
         prepared.run.is_closed = is_alone || has_flush || prepared.run.call.is_cached;
+        prepared.run.has_messages = has_messages;
         prepared.run.may_push = has_writes;
         Some(prepared)
     }
