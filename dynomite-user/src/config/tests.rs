@@ -3,12 +3,10 @@
 mod forms;
 mod samples;
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use dynomite_ring::{HashKind, HashTag};
 
-use super::options::{self, OptionKind, OptionRow, Unset};
 use super::*;
 
 /// The required options, on the four lines after the pool's name.
