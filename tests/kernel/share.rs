@@ -120,3 +120,22 @@ fn the_kernel_serves_all_keys_but_those_of_a_prefix_at_a_quorum_level() {
     let rows = [("quorum reads", "default", lock), ("a user with ~app:*", "app", lock)];
     check(Shape::log(1, 2, 1).line("read_consistency_by_prefix: ['app:lock:=dc_quorum']"), &rows);
 }
+
+#[test]
+fn a_client_returns_to_the_kernel_when_its_own_datastore_connection_is_idle() {
+    let _alone = crate::alone();
+    let Some(cluster) = crate::cluster(Shape::redis(1, 1, 1)) else { return };
+    let (node, read) = (&cluster.members[0].node, String::from_utf8(words("GET app:none")).expect("text"));
+    for lines in ["WATCH k;MULTI;EXEC", "BLPOP none 0.01", "SUBSCRIBE news;UNSUBSCRIBE"] {
+        let mut client = node.client();
+        for line in lines.split(';') {
+            assert!(!client.ask(line).is_error(), "{line}");
+        }
+        let mut client = taken_in(node, client, &read, "$-1\r\n");
+        stepwise_transaction(&mut client, 0);
+        // The read must not overtake the blocked request.
+        client.send(&words("BLPOP none 0.1"));
+        client.send(&words("EXISTS app:none"));
+        assert_eq!([client.line(), client.line()], ["*-1", ":0"]);
+    }
+}

@@ -152,8 +152,7 @@ pub(super) impl Worker {
         if !matches!(client.stream, Stream::Tcp(_)) {
             return Err(DaemonReason::Transport);
         }
-        let access = self.coordinator.kernel_access(ClientId(index as u32))?;
-        if client.private.is_some() { Err(DaemonReason::ConnectionState) } else { Ok(access) }
+        self.coordinator.kernel_access(ClientId(index as u32))
     }
 
     fn context(&self, index: usize) -> Option<AdoptionContext> {
