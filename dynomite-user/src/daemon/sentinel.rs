@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use dynomite_base::{HostPort, epoch_millis, lock};
 use dynomite_replication::Environment as _;
+use dynomite_ring::{PeerId, Topology};
 use dynomite_state::sentinels::{Profile, Sentinels};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -31,6 +32,10 @@ const REVIEW_PERIOD: Duration = Duration::from_millis(100);
 /// A shorter fault of this node is not worth a change of all connections.
 const FAULT_TOLERANCE: Duration = Duration::from_secs(1);
 
+/// A node counts as running while its record is younger. A dead one passes this age within `CUT_TOLERANCE`.
+const RUNNING_AGE: Duration = Duration::from_millis(1500);
+const CUT_TOLERANCE: Duration = Duration::from_secs(2);
+
 pub fn listen(config: &Config, takeover: &mut Option<Takeover>) -> anyhow::Result<Option<TcpListener>> {
     let Some(address) = &config.sentinel_listen else { return Ok(None) };
     let listener = operators::listen(address, config.backlog, takeover);
@@ -44,7 +49,8 @@ pub fn start(listener: TcpListener, node: &RunningNode) -> anyhow::Result<()> {
     let (tls, descriptors) = (node.workers.client_tls(), node.workers.descriptors.clone());
     tokio::spawn(async move {
         let mut pollers = Pollers::start(&cluster).await;
-        let mut monitor = Monitor { cluster: cluster.clone(), profile, ready_at: None, is_cut_off: false };
+        let mut monitor =
+            Monitor { cluster: cluster.clone(), profile, ready_at: None, misses_keys_since: None, is_cut_off: false };
         let (publisher, views) = watch::channel(Arc::new(monitor.review()));
         let port = Port { cluster: cluster.clone(), tls, descriptors };
         let accepting = tokio::spawn(Arc::new(port).accept(listener, views));
@@ -88,31 +94,59 @@ struct Monitor {
     profile: Profile,
     /// When the node was last found ready.
     ready_at: Option<Instant>,
+    /// Since when `misses_keys` holds.
+    misses_keys_since: Option<Instant>,
     is_cut_off: bool,
 }
 
 impl Monitor {
+    /// Returns true if this node has a link to no replica of some keys, although other nodes hear one of those replicas.
+    fn misses_keys(&self, topology: &Topology) -> bool {
+        let is_linked = |peer: PeerId| {
+            peer == PeerId::SELF
+                || topology
+                    .node(peer)
+                    .and_then(|node| self.cluster.status(node))
+                    .is_some_and(|status| status.has_links())
+        };
+        let records = lock(&self.cluster.control.sentinels).records(self.cluster.clock.now());
+        records.iter().filter(|record| record.age < RUNNING_AGE).any(|record| {
+            let owners = topology.owners(record.profile.token).map(|(.., peer)| peer);
+            !owners.filter(|peer| *peer == PeerId::SELF || topology.is_near(*peer)).any(is_linked)
+        })
+    }
+
     fn review(&mut self) -> View {
         let (control, topology, now) = (&self.cluster.control, self.cluster.topology(), self.cluster.clock.now());
         if control.console.is_ready() {
             self.ready_at = Some(Instant::now());
         }
         let is_stopping = control.node.is_stopping();
-        let is_ready = !is_stopping && self.ready_at.is_some_and(|at| at.elapsed() < FAULT_TOLERANCE);
+        if self.ready_at.is_some() && self.misses_keys(&topology) {
+            self.misses_keys_since.get_or_insert_with(Instant::now);
+        } else {
+            self.misses_keys_since = None;
+        }
+        let is_partly_cut = self.misses_keys_since.is_some_and(|since| since.elapsed() >= CUT_TOLERANCE);
+        let is_ready = !is_stopping && !is_partly_cut && self.ready_at.is_some_and(|at| at.elapsed() < FAULT_TOLERANCE);
         let own = topology.own();
         self.profile.token = own.tokens.first().copied().unwrap_or(self.profile.token);
 
         let mut table = lock(&control.sentinels);
         table.update_own(self.profile.clone(), is_ready, epoch_millis(), now);
         table.review(|profile| topology.holder(&own.datacenter, &profile.rack, profile.token).is_some(), now);
-        let is_cut_off = !is_ready && !is_stopping && table.is_isolated() && table.best_other().is_some();
+        let is_cut_off =
+            !is_ready && !is_stopping && (is_partly_cut || table.is_isolated()) && table.best_other().is_some();
         let ranking = table.ranking(now);
         drop(table);
 
         // Many clients ask a sentinel again only after they have lost their connection.
         if is_cut_off && !self.is_cut_off {
             let clients: Vec<u64> = control.clients.roster().keys().copied().collect();
-            tracing::warn!("the node is cut off and not ready: it disconnects its {} clients", clients.len());
+            tracing::warn!(
+                "the node is cut off from replicas that others reach: it disconnects its {} clients",
+                clients.len()
+            );
             control.clients.close_clients(clients);
         }
         self.is_cut_off = is_cut_off;

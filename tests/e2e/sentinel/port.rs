@@ -101,6 +101,20 @@ fn a_node_that_is_cut_off_sends_its_clients_away() {
 }
 
 #[test]
+fn a_node_that_reaches_no_replica_of_a_shard_sends_its_clients_away() {
+    let Some(lan) = Lan::new(3) else { return };
+    let Some(cluster) = Cluster::start_on(Shape::log(1, 1, 3).line(OPTION), &lan) else { return };
+    let nodes_named_by =
+        |member| BTreeSet::from([1, 2, 3].map(|number| named(&cluster, member, &format!("mymaster-rack0-{number}"))));
+    until("all nodes find each other ready", || (0..3).all(|member| nodes_named_by(member).len() == 3));
+    let mut client = cluster.client(0);
+    assert_eq!(client.ask("SET k v"), Value::ok());
+    lan.drop_packets(0, 1);
+    until("only the node that reaches all keys is named", || (0..3).all(|member| nodes_named_by(member) == [2].into()));
+    assert!(client.is_closed());
+}
+
+#[test]
 fn a_hot_restart_passes_the_port_on() {
     let Some(mut cluster) = Cluster::start(shape()) else { return };
     let old = until_agreed(&cluster);
