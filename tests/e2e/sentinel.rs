@@ -1,5 +1,6 @@
 //! Clients that speak the discovery protocol of Redis Sentinel find another node when theirs is killed or drained.
 
+mod libraries;
 pub mod port;
 
 use std::io::{BufRead as _, BufReader};

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use dynomite_tests::{Client, Cluster, Kind, Lan, Node, NodeOptions, Shape, Value, until};
 use nix::sys::signal::Signal;
 
+use super::libraries::LIBRARIES;
 use super::{address_in, master};
 
 const OPTION: &str = "sentinel_listen: {host}:26379";
@@ -41,18 +42,21 @@ fn until_agreed(cluster: &Cluster) -> usize {
     named(cluster, 0, "mymaster")
 }
 
-/// Causes a fault of the master, and returns its successor. Jedis listens to the channel, and Lettuce to all channels.
+/// Causes a fault of the master, and returns its successor. Each library listens, and then looks for the master again.
 fn fail_over(cluster: &mut Cluster, old: usize, fault: impl FnOnce(&mut Node)) -> usize {
     let others = [(old + 1) % 3, (old + 2) % 3];
-    let mut listeners = others.map(|member| sentinel(cluster, member));
-    listeners[0].ask("SUBSCRIBE +switch-master");
-    listeners[1].ask("HELLO 3");
-    listeners[1].ask("PSUBSCRIBE *");
+    let mut listeners = Vec::new();
+    for library in LIBRARIES {
+        for member in others {
+            listeners.extend(library.listen(sentinel(cluster, member)));
+        }
+    }
     fault(&mut cluster.members[old].node);
-    let events = listeners.map(|mut listener| {
+    let events = listeners.into_iter().map(|mut listener| {
         let mut texts = std::iter::repeat_with(|| listener.reply().elements().last().unwrap().text());
         texts.find(|text| text.starts_with("mymaster ")).unwrap()
     });
+    let events: Vec<_> = events.collect();
     let [from, first, second] = [old, others[0], others[1]].map(|member| cluster.members[member].node.address());
     let expected = [first, second].map(|to| format!("mymaster {from} {to}").replace(':', " "));
     assert!(events.iter().all(|event| expected.contains(event)), "{events:?}");
@@ -64,6 +68,9 @@ fn fail_over(cluster: &mut Cluster, old: usize, fault: impl FnOnce(&mut Node)) -
     let new = named(cluster, others[0], "mymaster");
     assert_ne!(new, old);
     until("the new master serves", || cluster.client(new).ask("SET k v") == Value::ok());
+    for library in LIBRARIES {
+        library.check_discovery(sentinel(cluster, others[0]), &cluster.members[new].node);
+    }
     new
 }
 
