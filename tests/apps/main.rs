@@ -5,8 +5,11 @@
 //!
 //! - `APP_ADDRESSES`: four addresses for its clients, which cover all nodes of the layout.
 //! - `APP_DATABASE`: the number of its database.
+//!
+//! The Sentinel clients of `failover` run afterwards, against a cluster with faults.
 
 mod applications;
+mod failover;
 mod layout;
 
 use std::path::{Path, PathBuf};
@@ -19,6 +22,7 @@ use clap::Parser;
 use dynomite_tests::process::Process;
 
 use applications::{APPLICATIONS, Application};
+use failover::COUNTERS;
 use layout::{Layout, Servers};
 
 #[derive(Parser)]
@@ -26,7 +30,7 @@ use layout::{Layout, Servers};
 struct Args {
     /// Only applications whose names contain one of these texts
     filters: Vec<String>,
-    /// The consistency level of the clusters
+    /// The consistency level of the clusters, except that of the Sentinel clients
     #[arg(long, default_value = "dc_quorum")]
     #[arg(value_parser = ["dc_one", "dc_quorum", "dc_safe_quorum", "dc_each_safe_quorum"])]
     level: String,
@@ -39,6 +43,15 @@ struct Args {
     /// The directory with the packages of node/package.json
     #[arg(long, hide = true)]
     node: PathBuf,
+    /// The PHP interpreter
+    #[arg(long, hide = true)]
+    php: PathBuf,
+    /// The include path of Predis
+    #[arg(long, hide = true)]
+    predis: PathBuf,
+    /// The directory with the compiled Go programs
+    #[arg(long, hide = true)]
+    go: PathBuf,
 }
 
 /// An application that takes longer than this hangs. Each of its own waits ends after 30 s with a better message.
@@ -58,7 +71,20 @@ fn main() -> ExitCode {
 }
 
 fn run_selected(args: &Args) -> Result<()> {
-    let selected = select(&args.filters)?;
+    let names = select(&args.filters)?;
+    let applications: Vec<_> = APPLICATIONS.iter().filter(|application| names.contains(&application.name)).collect();
+    if !applications.is_empty() {
+        run_applications(&applications, args)?;
+    }
+    let counters = COUNTERS.iter().filter(|(name, _)| names.contains(name));
+    let counters: Vec<_> = counters.map(|(name, script)| (*name, command(script, args))).collect();
+    if !counters.is_empty() {
+        failover::run(&counters)?;
+    }
+    Ok(())
+}
+
+fn run_applications(selected: &[&Application], args: &Args) -> Result<()> {
     let start = Instant::now();
     let mut failures = Vec::new();
     print_row("application", Layout::ALL.map(Layout::name), "");
@@ -77,14 +103,15 @@ fn run_selected(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Returns the applications that the filters name, or all without a filter. Each filter must match.
-fn select(filters: &[String]) -> Result<Vec<&'static Application>> {
-    let names: Vec<_> = APPLICATIONS.iter().map(|application| application.name).collect();
+/// Returns the applications and counters that the filters name, or all without a filter. Each filter must match.
+fn select(filters: &[String]) -> Result<Vec<&'static str>> {
+    let mut names: Vec<_> = APPLICATIONS.iter().map(|application| application.name).collect();
+    names.extend(COUNTERS.iter().map(|(name, _)| *name));
     if let Some(filter) = filters.iter().find(|filter| !names.iter().any(|name| name.contains(*filter))) {
         bail!("no application has \"{filter}\" in its name; the names are {}", names.join(", "));
     }
-    let is_wanted = |name: &str| filters.is_empty() || filters.iter().any(|filter| name.contains(filter));
-    Ok(APPLICATIONS.iter().filter(|application| is_wanted(application.name)).collect())
+    names.retain(|name| filters.is_empty() || filters.iter().any(|filter| name.contains(filter)));
+    Ok(names)
 }
 
 /// Runs the layouts at the same time, because an application mostly waits.
@@ -99,7 +126,8 @@ fn run_in_all_layouts(application: &Application, args: &Args) -> [Result<Outcome
 fn run(application: &Application, layout: Layout, args: &Args) -> Result<Outcome> {
     let servers = Servers::start(layout, &args.level, if args.no_prefix { "" } else { application.hash_prefixes })?;
     let directory = tempfile::tempdir()?;
-    let mut command = command(application, args);
+    let mut command = command(application.script, args);
+    command.args(application.arguments);
     command.current_dir(directory.path()).env("APP_ADDRESSES", servers.addresses().join(" "));
     command.env("APP_DATABASE", application.database.to_string());
     let mut process = Process::start(&command, &directory.path().join("output"))?;
@@ -109,14 +137,26 @@ fn run(application: &Application, layout: Layout, args: &Args) -> Result<Outcome
     Ok(Outcome { output, databases: servers.compare_replicas() })
 }
 
-fn command(application: &Application, args: &Args) -> Command {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(application.script);
-    let is_python = script.extension().is_some_and(|extension| extension == "py");
-    let mut command = Command::new(if is_python { args.python.join("bin/python") } else { "node".into() });
-    command.env("PYTHONPYCACHEPREFIX", args.python.join("cache")).env("NODE_PATH", args.node.join("node_modules"));
-    // Without the cache of compiled modules, each Python process takes seconds to start.
-    command.env_remove("PYTHONDONTWRITEBYTECODE");
-    command.arg(script).args(application.arguments);
+fn command(script: &str, args: &Args) -> Command {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(script);
+    let mut command;
+    match script.split_once('/') {
+        Some(("go", file)) => return Command::new(args.go.join(file).with_extension("")),
+        Some(("python", _)) => {
+            command = Command::new(args.python.join("bin/python"));
+            // Without the cache of compiled modules, each Python process takes seconds to start.
+            command.env("PYTHONPYCACHEPREFIX", args.python.join("cache")).env_remove("PYTHONDONTWRITEBYTECODE");
+        }
+        Some(("php", _)) => {
+            command = Command::new(&args.php);
+            command.arg("-d").arg(format!("include_path=\"{}\"", args.predis.display()));
+        }
+        _ => {
+            command = Command::new("node");
+            command.env("NODE_PATH", args.node.join("node_modules"));
+        }
+    }
+    command.arg(path);
     command
 }
 
@@ -143,11 +183,8 @@ mod tests {
 
     #[test]
     fn every_filter_must_match() {
-        let names = |filters: &[&str]| {
-            let selected = select(&filters.iter().map(ToString::to_string).collect::<Vec<_>>()).ok()?;
-            Some(selected.iter().map(|application| application.name).collect::<Vec<_>>())
-        };
-        assert_eq!(names(&[]).map(|names| names.len()), Some(APPLICATIONS.len()));
+        let names = |filters: &[&str]| select(&filters.iter().map(ToString::to_string).collect::<Vec<_>>()).ok();
+        assert_eq!(names(&[]).map(|names| names.len()), Some(APPLICATIONS.len() + COUNTERS.len()));
         assert_eq!(names(&["celery", "bull"]), Some(vec!["bullmq", "celery", "celery-db1"]));
         assert_eq!(names(&["celery", "sidekiq"]), None);
     }

@@ -6,7 +6,8 @@ use std::{env, fs, thread};
 
 use anyhow::{Context, Result};
 
-use crate::setup::{clients, conda};
+use crate::setup::{clients, conda, languages};
+use crate::test::namespace;
 use crate::{build, children, setup, shell, test};
 
 #[derive(clap::Args)]
@@ -21,15 +22,21 @@ pub fn run(args: Args) -> Result<()> {
     let mut suite = Command::new(build::program("dynomite-apps", "apps", "dev")?);
     if !args.rest.iter().any(|word| ["--help", "-h"].contains(&word.as_str())) {
         // The installers mostly wait for the network.
-        let [python, node, redis] = thread::scope(|scope| {
-            let installers = [python_packages, node_packages, redis].map(|install| scope.spawn(install));
+        let [python, node, redis, php, predis, go] = thread::scope(|scope| {
+            let installers = [python_packages, node_packages, redis, languages::php, languages::predis, go_programs];
+            let installers = installers.map(|install| scope.spawn(install));
             installers.map(|installer| installer.join().expect("an installer does not panic"))
         });
         suite.arg("--python").arg(python?).arg("--node").arg(node?);
+        suite.arg("--php").arg(php?).arg("--predis").arg(predis?).arg("--go").arg(go?);
         let path = shell::search_path();
         suite.env("PATH", env::join_paths([redis?].into_iter().chain(env::split_paths(&path)))?);
         let daemon = env::var_os(test::BINARY).map(|given| std::path::absolute(given).context(test::BINARY));
         suite.env(test::BINARY, daemon.unwrap_or_else(|| build::daemon("dev"))?);
+    }
+    // The Sentinel clients run in network namespaces.
+    if !nix::unistd::geteuid().is_root() && namespace::is_available() {
+        suite = namespace::around(&suite);
     }
     shell::run(&mut children::tied(suite.args(args.rest)))
 }
@@ -54,6 +61,15 @@ pub fn python_packages() -> Result<PathBuf> {
 
 fn node_packages() -> Result<PathBuf> {
     clients::node_packages("apps-node", &source("node"))
+}
+
+fn go_programs() -> Result<PathBuf> {
+    let directory = shell::target().join("apps-go");
+    fs::create_dir_all(&directory)?;
+    for file in shell::entries(&source("go"))? {
+        shell::run(languages::go("go")?.args(["build", "-o"]).arg(&directory).arg(file))?;
+    }
+    Ok(directory)
 }
 
 fn source(path: impl AsRef<Path>) -> PathBuf {

@@ -1,4 +1,4 @@
-//! `cargo xtask lint`: checks the format, runs clippy, checks the source rules, and lints Python and JavaScript.
+//! `cargo xtask lint`: checks the format, runs clippy, checks the source rules, and lints the other languages.
 
 mod scripts;
 

@@ -3,6 +3,7 @@
 
 pub mod clients;
 pub mod conda;
+pub mod languages;
 mod memcached;
 pub mod system;
 pub mod unpacked;

@@ -3,7 +3,7 @@
 
 mod arm;
 mod lists;
-mod namespace;
+pub mod namespace;
 mod programs;
 mod runner;
 

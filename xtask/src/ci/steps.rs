@@ -55,7 +55,7 @@ pub const STEPS: &[Step] = &[
     step("upgrade", Short, Xtask(&["upgrade --from previous"])),
     step("older-upgrades", Full, Xtask(&["upgrade --from older"])),
     // The sample leaves out RQ, which takes long, and the variants of Celery and Django.
-    step("apps", Full, Xtask(&["apps bullmq celery-db1 django-redis semaphore socket.io cache"])),
+    step("apps", Full, Xtask(&["apps bullmq celery-db1 django-redis semaphore socket.io cache sentinel"])),
     step("fuzz", Full, Xtask(&["fuzz --quick"])),
     step("chart", Full, Xtask(&["chart values short"])),
     step("packages", Full, Xtask(&["dist --profile=dev --check --strict"])),

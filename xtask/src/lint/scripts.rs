@@ -1,5 +1,6 @@
 //! Lints Python and JavaScript files with ruff and eslint, and checks the types of those that are not tests with mypy
-//! and tsc. A tool is installed in the user's cache when the first file needs it.
+//! and tsc. PHP files get phpcs, and Go files gofmt and go vet. A tool is installed in the user's cache when the first
+//! file needs it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Result, bail};
 
-use crate::setup::{self, clients, conda};
+use crate::setup::{self, clients, conda, languages};
 use crate::{shell, tidy};
 
 /// These files are older than the checks, and stay as they are. Add no file here.
@@ -38,6 +39,9 @@ const CHECKERS: &[Checker] = &[
     Checker { name: "mypy", extensions: PYTHON, checks_tests: false, command: mypy },
     Checker { name: "eslint", extensions: JAVASCRIPT, checks_tests: true, command: eslint },
     Checker { name: "tsc", extensions: JAVASCRIPT, checks_tests: false, command: tsc },
+    Checker { name: "phpcs", extensions: &["php"], checks_tests: true, command: phpcs },
+    Checker { name: "gofmt", extensions: &["go"], checks_tests: true, command: gofmt },
+    Checker { name: "go vet", extensions: &["go"], checks_tests: true, command: go_vet },
 ];
 
 /// The rules of eslint. The file is written beside the packages that it imports.
@@ -109,6 +113,26 @@ fn tsc(_: bool) -> Result<Command> {
     Ok(command)
 }
 
+fn phpcs(_: bool) -> Result<Command> {
+    let place = languages::unpack(None, "php-codesniffer")?;
+    let mut command = shell::program(&languages::php()?.to_string_lossy());
+    command.arg("-d").arg(format!("include_path=\"{}\"", place.join("usr/share/php").display()));
+    command.arg(place.join("usr/bin/phpcs")).arg("--standard=PSR12");
+    Ok(command)
+}
+
+fn gofmt(fix: bool) -> Result<Command> {
+    let mut command = languages::go("gofmt")?;
+    command.arg(if fix { "-w" } else { "-d" });
+    Ok(command)
+}
+
+fn go_vet(_: bool) -> Result<Command> {
+    let mut command = languages::go("go")?;
+    command.arg("vet");
+    Ok(command)
+}
+
 fn pip_install(package: &str) -> Result<PathBuf> {
     install_once(package, |place| {
         conda::python()?;
@@ -148,6 +172,8 @@ mod tests {
         check("dynomite-user/src/admin/page/page.mjs", &["eslint", "tsc"]);
         check("tests/e2e/clients/new.js", &["eslint"]);
         check("tests/e2e/clients/page.js", &[]);
+        check("tests/apps/php/new.php", &["phpcs"]);
+        check("tests/apps/go/new.go", &["gofmt", "go vet"]);
         check("conf/dashboard.json", &[]);
     }
 
