@@ -117,6 +117,8 @@ fn phpcs(_: bool) -> Result<Command> {
     let place = languages::unpack(None, "php-codesniffer")?;
     let mut command = shell::program(&languages::php()?.to_string_lossy());
     command.arg("-d").arg(format!("include_path=\"{}\"", place.join("usr/share/php").display()));
+    // The code of phpcs itself uses forms that this newer PHP deprecates.
+    command.args(["-d", "error_reporting=E_ALL&~E_DEPRECATED"]);
     command.arg(place.join("usr/bin/phpcs")).arg("--standard=PSR12");
     Ok(command)
 }
