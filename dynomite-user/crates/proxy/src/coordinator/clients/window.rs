@@ -27,8 +27,10 @@ pub(crate) struct Window {
     replies: usize,
     bytes: usize,
     costly_max: usize,
-    /// The costly requests of this round, also one that has to wait for the next round.
+    /// The costly requests of this round.
     costly: usize,
+    /// A request waits for the next round, so the time of this round contains no pause of the client.
+    is_full: bool,
     round_began: Moment,
 }
 
@@ -40,6 +42,7 @@ impl Default for Window {
             bytes: 0,
             costly_max: FIRST_REQUESTS,
             costly: 0,
+            is_full: false,
             round_began: Moment(0),
         }
     }
@@ -55,14 +58,15 @@ impl Window {
     /// The client sends a request while it has all its replies.
     #[inline]
     pub fn begin_round(&mut self, timeout: Duration, now: Moment) {
-        if self.costly > self.costly_max {
+        if self.is_full && self.costly > 0 {
             let factor = (timeout / TIMEOUT_DIVISOR).div_duration_f64(now.since(self.round_began)).min(GROWTH as f64);
-            self.costly_max = ((self.costly_max as f64 * factor) as usize).clamp(COSTLY_MIN, COSTLY_MAX);
+            self.costly_max = ((self.costly as f64 * factor) as usize).clamp(COSTLY_MIN, COSTLY_MAX);
         }
         if self.replies > 0 {
             self.follow_replies();
         }
         self.costly = 0;
+        self.is_full = false;
         self.round_began = now;
     }
 
@@ -72,11 +76,12 @@ impl Window {
         if unanswered == 0 || !matches!(request.command.routing, Routing::Normal | Routing::OwnRack) {
             return true;
         }
-        if unanswered >= self.requests_max.min(most) && returns_data(request) {
-            return false;
+        let costly = self.costly + usize::from(is_costly(request));
+        self.is_full = costly > self.costly_max || (unanswered >= self.requests_max.min(most) && returns_data(request));
+        if !self.is_full {
+            self.costly = costly;
         }
-        self.costly += usize::from(is_costly(request));
-        self.costly <= self.costly_max
+        !self.is_full
     }
 
     #[inline]
@@ -129,7 +134,8 @@ mod tests {
     #[test]
     fn only_costly_requests_follow_their_time() {
         let costs = [8000, 8000, 1, 1].map(|micros| (5, micros));
-        assert_eq!(rounds("SORT", 1024, costs), [65, 25, 25, 193]);
+        assert_eq!(rounds("SORT", 1024, costs), [64, 25, 25, 193]);
+        assert_eq!(rounds("SORT", 25, [(5, 100_000); 2]), [25, 9]);
         assert_eq!(rounds("GET", 1024, costs), [64, 512, 1024, 1024]);
     }
 }
