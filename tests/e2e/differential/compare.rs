@@ -20,9 +20,6 @@ pub fn how(name: &str, words: &[Vec<u8>]) -> Same {
     match name {
         "smembers" | "sinter" | "sunion" | "sdiff" | "keys" | "hgetall" | "hkeys" | "hvals" | "function list"
         | "command list" | "pubsub channels" => Same::AnyOrder,
-        // By names among different scores, Redis finds what chance has put into its skip list.
-        "zlexcount" | "zrangebylex" | "zrevrangebylex" | "zremrangebylex" => Same::Shape,
-        "zrange" | "zrangestore" if has("BYLEX") => Same::Shape,
         // Cursors of large collections differ, and so does the division into steps.
         "scan" | "sscan" | "hscan" | "zscan" => Same::Shape,
         "sort" | "sort store" | "sort_ro" if has("BY") => Same::Shape,

@@ -187,18 +187,22 @@ impl Pair {
             let transaction = self.random.one_in(60)
                 && !matches!(*name, "mset" | "msetnx" | "zrank" | "zrevrank")
                 && (self.subject.may_queue)(name);
+            let words = self.arguments.make(name, &mut self.random);
+            // Redis defines a range of names only among equal scores.
+            if let Some(key) = key_of_name_range(name, &words) {
+                let equalize = [b"ZUNIONSTORE", key, b"1", key, b"WEIGHTS", b"0"].map(<[u8]>::to_vec);
+                requests.push(("zunionstore".into(), equalize.to_vec(), Same::Exactly));
+            }
             if transaction {
                 requests.push(("multi".into(), vec![b"MULTI".to_vec()], Same::Exactly));
             }
-            let words = self.arguments.make(name, &mut self.random);
             let how = if transaction { Same::Queued } else { compare::how(name, &words) };
             requests.push((name.to_string(), words, how));
-            // Results that depend on chance, on the order of a set, or on ranges by name with different scores differ
-            // between the two: the keys are removed from both.
+            // Results that depend on chance or on the order of a set differ between the two, so both lose these keys.
             let words = &requests[requests.len() - 1].1;
             let stored = words.iter().rposition(|word| word.eq_ignore_ascii_case(b"STORE")).map(|store| store + 1);
             let left = match *name {
-                "spop" | "zremrangebylex" | "zrangestore" => words.get(1),
+                "spop" => words.get(1),
                 "sort" | "sort store" => stored.and_then(|key| words.get(key)),
                 // PFCOUNT of one key caches its result in the key's string, at the replica that answers.
                 "pfcount" if self.subject.has_replicas && words.len() == 2 => words.get(1),
@@ -232,6 +236,18 @@ impl Pair {
             );
         }
     }
+}
+
+/// Returns the sorted set in which a request selects a range of names.
+fn key_of_name_range<'a>(name: &str, words: &'a [Vec<u8>]) -> Option<&'a [u8]> {
+    let has_option = words.iter().any(|word| word.eq_ignore_ascii_case(b"BYLEX"));
+    let position = match name {
+        "zlexcount" | "zrangebylex" | "zrevrangebylex" | "zremrangebylex" => 1,
+        "zrange" if has_option => 1,
+        "zrangestore" if has_option => 2,
+        _ => return None,
+    };
+    words.get(position).map(Vec::as_slice)
 }
 
 /// Commands that the node does not support are rejected by name, and the connection stays open.
