@@ -3,6 +3,7 @@
 //! No replica is being rebuilt at the start of an episode. In a narrow seed only one host loses state in it. A wide seed has the same
 //! kind of schedule, with the clients of `workload` and with random features.
 
+use dynomite_log::{Version, Writer};
 use dynomite_tests::resp::words;
 
 use crate::cache;
@@ -271,7 +272,7 @@ impl Run {
     /// The manual asks for the same if a node has lost both its log and its marker, so that its keys count as foreign.
     fn give_up_diverged(&mut self) -> Result<(), Abort> {
         for at in self.world.members() {
-            let Some(status) = self.world.nodes[at].writer.as_ref().map(dynomite_log::Writer::status) else { continue };
+            let Some(status) = self.world.nodes[at].writer.as_ref().map(Writer::status) else { continue };
             let has_had = |fault| self.injected.iter().any(|one| one.fault == fault);
             let is_foreign =
                 status.has_foreign_keys && has_had(Fault::FlushMarker) && self.losses.racks_of_episode() > 0;
@@ -370,8 +371,10 @@ impl Run {
         if fault.changes_ring() {
             self.timeline.on_ring_change(fault == Fault::Move);
         }
-        let status = (fault == Fault::FlushKeys).then(|| world.nodes[at].writer.as_ref().map(|writer| writer.status()));
-        let is_newest = status.flatten().is_none_or(|status| status.version == dynomite_log::Version::NEWEST);
+        // A node that is down starts with the version that the others use.
+        let of_others = world.nodes.iter().filter_map(|node| node.writer.as_ref()).map(Writer::version).max();
+        let version = world.nodes[at].writer.as_ref().map(Writer::version).or(of_others);
+        let is_newest = version.is_none_or(|version| version == Version::NEWEST);
         self.injected.push(Injected { at: world.now, node: at, fault, is_newest });
         inject(fault, at, world);
         self.timeline.observe(world);
@@ -490,8 +493,7 @@ impl Run {
     }
 
     fn stuck(&self, what: &str) -> Abort {
-        let status =
-            |node: &crate::world::Node| format!("\n{:?}", node.writer.as_ref().map(dynomite_log::Writer::status));
+        let status = |node: &crate::world::Node| format!("\n{:?}", node.writer.as_ref().map(Writer::status));
         (Kind::Stuck, format!("{what}{}", self.world.nodes.iter().map(status).collect::<String>()))
     }
 }
