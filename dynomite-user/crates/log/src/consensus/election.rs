@@ -313,7 +313,7 @@ impl Election {
         self.step_down("another replica leads a later term");
         self.enter_term(self.voted.max(term));
         if self.leader.is_none_or(|(known, _)| known != leader) {
-            tracing::debug!("follows {leader:?} in term {}", self.voted.0);
+            tracing::debug!("follows {} in term {}", view.ring.name(leader), self.voted.0);
         }
         self.leader = Some((leader, view.now));
         true

@@ -23,6 +23,8 @@ pub struct Ring {
     nodes: Vec<(Member, TokenSet)>,
     positions: BTreeMap<NodeId, usize>,
     ids: BTreeMap<PeerId, NodeId>,
+    /// The address of each node's peer port, for traces.
+    names: BTreeMap<NodeId, String>,
     datacenter: u32,
     datacenters: u32,
     rack: Vec<NodeId>,
@@ -60,6 +62,7 @@ impl Ring {
         Ring {
             positions: members().map(|member| member.id).zip(0..).collect(),
             ids: topology.nodes().map(|(peer, node)| (peer, id_of(node))).collect(),
+            names: topology.nodes().map(|(_, node)| (id_of(node), format!("{}:{}", node.host, node.port))).collect(),
             datacenter: position(&own.datacenter),
             datacenters: members().map(|member| member.datacenter + 1).max().unwrap_or(1),
             rack: members().filter(|member| member.is_in_own_rack).map(|member| member.id).collect(),
@@ -75,6 +78,10 @@ impl Ring {
 
     pub(crate) fn has(&self, id: NodeId) -> bool {
         self.positions.contains_key(&id)
+    }
+
+    pub(crate) fn name(&self, id: NodeId) -> &str {
+        self.names.get(&id).map_or("a node outside the ring", String::as_str)
     }
 
     pub(crate) fn id_of(&self, peer: PeerId) -> Option<NodeId> {

@@ -144,7 +144,7 @@ impl Repair {
         }
         self.bridge.list = None;
         if let Some(source) = find_source(state, cx) {
-            tracing::debug!("lists the reduced keys of {source:?}");
+            tracing::debug!("lists the reduced keys of {}", cx.ring.name(source));
             let list =
                 List { source, pull: Pull::default(), floor: None, flushes: Vec::new(), awaited: Vector::default() };
             self.bridge.list.insert(list).ask_for_page(0, state.log.logged(), cx);

@@ -200,7 +200,7 @@ impl Repair {
                 fetcher.superseded = Some(earlier.id);
             }
             let id = cx.random.u64(..);
-            tracing::debug!("asks {source:?} for {} of {} keys in the repair queue", keys.len(), self.queue.len());
+            tracing::debug!("asks {} for {} of {} keys to repair", cx.ring.name(source), keys.len(), self.queue.len());
             fetcher.pull.begin(source, id, Received { keys_wanted: keys.len(), ..Received::default() }, cx.now);
             fetcher.asks_at = cx.now + Duration::from_secs(1) * keys.len() as u32 / rate;
             return cx.send(source, Message::Want { id, keys, after: state.applied.clone() });

@@ -1,6 +1,7 @@
 //! One key in the queue: why it is there, what is known of its value, and how far its repair has got.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 use bitflags::bitflags;
@@ -72,8 +73,14 @@ impl Cause {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Default)]
 pub struct Causes(u16);
+
+impl fmt::Debug for Causes {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_list().entries(Cause::ALL.iter().filter(|cause| self.has(**cause))).finish()
+    }
+}
 
 impl Causes {
     pub fn has(self, cause: Cause) -> bool {
@@ -247,6 +254,12 @@ impl KeyRepair {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_trace_names_the_causes() {
+        let causes = Causes::default().with(Cause::Evicted).with(Cause::Conflict);
+        assert_eq!(format!("{causes:?}"), "[Conflict, Evicted]");
+    }
 
     #[test]
     fn two_causes_have_the_more_serious_trouble() {

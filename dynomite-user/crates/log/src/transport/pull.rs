@@ -64,7 +64,7 @@ impl<Cursor> Pull<Cursor> {
         if view.now.since(pending.heard_at) < timeout && can_reply(pending.peer) {
             return false;
         }
-        tracing::debug!("gives up request {} to {:?}", pending.id, pending.peer);
+        tracing::debug!("gives up a request to {}", view.ring.name(pending.peer));
         self.0 = None;
         true
     }
