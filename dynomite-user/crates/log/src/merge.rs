@@ -163,6 +163,13 @@ pub enum Need {
     Removal,
 }
 
+impl Need {
+    /// Returns true if only another replica can have the key's right value.
+    pub fn is_for_copy(self) -> bool {
+        self != Need::Removal
+    }
+}
+
 /// The applied updates of one key that a merge can repeat.
 struct Updates<'a> {
     /// Those that the files have given back, and those in memory. An entry may be in both parts.
@@ -218,9 +225,8 @@ impl Merged {
         Merged { effects: SmallVec::from_buf([(effect, ending)]), setting, ..Merged::default() }
     }
 
-    /// Returns true if only another replica can have the key's right value.
     pub fn needs_copy(&self) -> bool {
-        matches!(self.need, Some(Need::Key | Need::Elements))
+        self.need.is_some_and(Need::is_for_copy)
     }
 
     /// Adds an overwrite, and behind it the later effects that it would undo.

@@ -76,7 +76,7 @@ impl Applier<'_> {
         let dropped = self.state.dropped_unseen_by(entry);
         if dropped == Dropped::Reduced {
             for effect in entry.effects() {
-                if matches!(self.need_of(entry, &effect, cx), Some(Need::Key | Need::Elements)) {
+                if self.need_of(entry, &effect, cx).is_some_and(Need::is_for_copy) {
                     self.mark_as_ahead(&effect.key, entry, cx);
                 }
             }
