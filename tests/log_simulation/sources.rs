@@ -274,6 +274,51 @@ fn a_cluster_without_a_write_adopts_the_keys_of_late_replicas() {
 }
 
 #[test]
+fn the_pop_of_an_element_whose_push_is_lost_is_no_double_pop() {
+    let mut world = cluster(&[3], false);
+    assert_eq!(ask(&mut world, 0, 0, "SET old 1"), "+OK\r\n");
+    let snapshots = [0, 1, 2].map(|at| world.snapshot(at));
+    assert_eq!(ask(&mut world, 0, 0, "RPUSH queue a b c"), ":3\r\n");
+    // The logs drop the push, and keep the pop.
+    for _ in 0..8 {
+        assert_eq!(ask(&mut world, 0, 0, &format!("SET old {}", "x".repeat(400_000))), "+OK\r\n");
+        world.run(2200);
+    }
+    world.send(0, 0, &words("LPOP queue"));
+    world.run(50);
+    for at in 0..3 {
+        world.kill(at, false);
+    }
+    for (at, snapshot) in snapshots.iter().enumerate() {
+        world.restore(at, snapshot, Restored::Datastore);
+        world.start(at);
+    }
+    assert_eq!(keys(&mut world), ["old"]);
+    assert!(outages::lost(&world) > 0);
+    assert_eq!([0, 1, 2].map(|at| status(&world, at).counts.double_pops.count), [0; 3]);
+}
+
+#[test]
+fn a_replay_does_not_count_a_double_pop_again() {
+    let mut world = cluster(&[1, 1], false);
+    assert_eq!(ask(&mut world, 0, 0, "RPUSH queue a b c"), ":3\r\n");
+    let snapshot = world.snapshot(0);
+    outages::cut(&mut world, 1);
+    for at in 0..2 {
+        assert_eq!(ask(&mut world, at, at, "LPOP queue"), "$1\r\na\r\n");
+    }
+    world.cuts.clear();
+    let double_pops = |world: &World| status(world, 0).counts.double_pops.count;
+    while double_pops(&world) == 0 {
+        assert!(world.now < 60_000);
+        world.run(10);
+    }
+    world.restore(0, &snapshot, Restored::Datastore);
+    assert_eq!(keys(&mut world), ["queue"]);
+    assert_eq!((double_pops(&world), status(&world, 0).counts.rebuilds), (1, 0));
+}
+
+#[test]
 fn a_datastore_from_before_a_flush_is_reported_in_a_replay_and_in_a_rebuild() {
     for (millis, rebuilds) in [(0, 0), (10_000, 1)] {
         let mut world = cluster(&[3], true);

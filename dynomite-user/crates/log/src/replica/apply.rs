@@ -364,12 +364,17 @@ impl Applier<'_> {
             } else {
                 flight.batch.push(&effect.command_for_datastore());
             }
-            if setting.is_concurrent && effect.is_named("lrem") && self.state.phase.is_whole() {
+            if setting.is_concurrent && effect.is_named("lrem") && self.is_past_replay(flight) {
                 flight.steps.push(Step::Popped(key.clone()));
             }
             let overwrites = effect.head.kind == Kind::Overwrite && key != FUNCTIONS;
             flight.steps.push(Step::Effect { key: key.clone(), is_concurrent: setting.is_concurrent, overwrites });
         });
+    }
+
+    /// Returns true if the datastore is complete, and gets the next entry for the first time.
+    fn is_past_replay(&self, flight: &Flight) -> bool {
+        self.state.phase.is_whole() && flight.applied.includes(self.streams.known())
     }
 
     /// Without eviction, a key that has no deadline differs from the origin's only after a concurrent write, or if it is dirty.

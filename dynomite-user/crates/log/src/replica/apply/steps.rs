@@ -146,6 +146,8 @@ impl Replica {
                     let count = integer(Frames(replies.0).take_one()).unwrap_or(0);
                     cx.counts.skipped_entries.record(key, count.unsigned_abs());
                 }
+                // The push of the element may be among the lost writes.
+                Step::Popped(_) if self.repair.losses.loss(cx).entries > 0 => {}
                 Step::Popped(key) => cx.counts.double_pops.record(key, replies.0.starts_with(b":0\r\n").into()),
                 Step::Probe { key, there, setting, extension } => {
                     let reply = reply.strip_prefix(b"*1\r\n").unwrap_or(reply);
