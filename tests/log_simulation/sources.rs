@@ -9,7 +9,7 @@ use crate::datastore::{OWN_DATABASE, Policy};
 use crate::histories::{QUORUM, cluster, isolate, status, values, with_and_without};
 use crate::host::Restored;
 use crate::outages;
-use crate::shards::{ask, keys};
+use crate::shards::{HALF, ask, keys};
 use crate::world::World;
 
 fn has_diverged(world: &World) -> bool {
@@ -271,6 +271,39 @@ fn a_cluster_without_a_write_adopts_the_keys_of_late_replicas() {
     let mut world = start_late_with_keys(&[0], Some("SET new 1"));
     assert!(status(&world, 0).has_foreign_keys);
     assert_eq!([values(&mut world, "old0"), values(&mut world, "new")], [["1", "", ""], ["", "1", "1"]]);
+}
+
+#[test]
+fn a_node_that_is_late_for_one_of_its_shards_deletes_no_key() {
+    let mut world = crate::shards::start(&[&[0], &[0, HALF], &[0, HALF]]);
+    let members = world.members();
+    for &at in &members {
+        world.kill(at, true);
+    }
+    world.run(2500);
+    for &at in &members {
+        world.lose_files(at, false);
+        world.empty_datastore(at);
+    }
+    // The owners of one half begin without the first rack, and those of the other half start with it.
+    for at in [2, 5] {
+        world.start(at);
+    }
+    world.run(10_000);
+    let millis = world.wall_millis(0);
+    for key in 0..40 {
+        world.nodes[0].datastore.serve(&mut 0, &words(&format!("SET old{key} 1")), millis);
+    }
+    for at in [0, 3, 6] {
+        world.start(at);
+    }
+    world.run(15_000);
+    let millis = world.wall_millis(0);
+    assert_eq!(world.nodes[0].datastore.keys(millis).len(), 40);
+    assert!(status(&world, 0).has_foreign_keys);
+    // The cluster must take the import of those keys.
+    assert_eq!(ask(&mut world, 0, 0, QUORUM), "+OK\r\n");
+    crate::shards::fill(&mut world);
 }
 
 #[test]

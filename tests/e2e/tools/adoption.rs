@@ -1,6 +1,6 @@
 //! A cluster from `init` in front of a Redis that has keys already, and `dynomite detach`.
 
-use dynomite_tests::address::Host;
+use dynomite_tests::address::{CLIENT_PORT, DATASTORE_PORT, Host, STATS_PORT};
 use dynomite_tests::site::Site;
 use dynomite_tests::{Client, Datastore, Kind, Value, until};
 
@@ -110,4 +110,35 @@ fn a_redis_that_comes_after_a_write_is_imported() {
     let mut client = site.client(hosts[0]);
     assert_eq!(client.ask("SET key7 7 GET").text(), "newer");
     assert_eq!(read_all(&mut client), wanted);
+}
+
+#[test]
+fn a_redis_that_is_late_for_one_of_its_two_shards_keeps_its_keys_for_an_import() {
+    let root = tempfile::tempdir().unwrap();
+    let mut site = Site::new(root.path().join("cluster"));
+    let hosts = [(); 5].map(|()| Host::fresh());
+    let mut line = format!(
+        "--tls --password --set kernel.mode=off --set listen={{host}}:{CLIENT_PORT} \
+         --set stats_listen={{host}}:{STATS_PORT} --set servers={{host}}:{DATASTORE_PORT}:1"
+    );
+    for (host, rack) in hosts.iter().zip([0, 1, 1, 2, 2]) {
+        line += &format!(" dc/r{rack}={}", host.0);
+    }
+    site.init_with(&line, 0);
+    let Some(()) = site.start(&[hosts[1], hosts[3]]) else { return };
+    for host in [hosts[1], hosts[3]] {
+        until_said(&site.file(host), "admin state", "NORMAL");
+    }
+    let ((mut direct, wanted), file) = (start_full(&mut site, hosts[0]), site.file(hosts[0]));
+    site.start(&[hosts[2], hosts[4]]);
+    until("only the import is left to advise", || {
+        assert_eq!(direct.ask("DBSIZE"), wanted[0]);
+        let said = String::from_utf8(super::command(&file, "admin check").output().unwrap().stdout).unwrap();
+        said.contains("`dynomite import --missing`") && said.lines().count() == 2
+    });
+    let import = format!("import --missing redis://:{}@{}", site.read("password"), site.running[2].1.address());
+    assert!(run(&file, &import, 0).contains("306 keys are imported"));
+    run(&file, "admin rebuild", 0);
+    run(&file, "admin check --wait", 0);
+    assert_eq!(read_all(&mut site.client(hosts[1])), wanted);
 }

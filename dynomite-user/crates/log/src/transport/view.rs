@@ -64,6 +64,8 @@ pub struct View {
     pub misses_neighbour: bool,
     /// The node has no other replica. Then every key of the datastore belongs to this one, whatever its token is.
     pub is_alone: bool,
+    /// A replica of this node has come too late with keys from before the log.
+    pub has_late_keys: bool,
     /// The datastore is a memcached that refuses `flush_all`.
     pub forbids_flush: bool,
     /// When the writer last noticed that another client had flushed its memcached.

@@ -201,12 +201,14 @@ impl Writer {
         let first =
             self.replicas().filter(|(replica, _)| replica.phase().is_scanning()).map(|(_, cx)| order(&cx.tokens)).min();
         let copiers = self.replicas().filter(|(replica, _)| replica.repair().queue.wants_any()).count() as u32;
+        let has_late_keys = self.replicas().any(|(replica, cx)| replica.has_late_keys(cx));
         let (limit, is_settled) = (self.cx.bytes_max, ring.has(self.cx.id) && !self.partition.is_due);
         for Shard { replica, cx, .. } in self.shards.values_mut() {
             let Some(replica) = replica else { continue };
             cx.view.is_alone = count == 1 && is_settled && cx.tokens.includes(&ring.own);
             cx.view.bytes_max = (limit / count).max(limit.saturating_sub(bytes - replica.state().log.memory()));
             cx.view.copiers = copiers;
+            cx.view.has_late_keys = has_late_keys && count > 1;
             cx.view.may_scan = count == 1 || first == Some(order(&cx.tokens));
         }
     }

@@ -5,6 +5,7 @@
 //! dropped, only its dropped entries count. A cache at `dc_one` waits only for a while.
 //!
 //! Empty replicas begin a cluster without a late one. Until the first write, its keys still become those of the cluster.
+//! A node with several shards is late for all of them if it is for one: the marker of one shard disowns the keys of the others.
 
 use std::time::Duration;
 
@@ -38,9 +39,8 @@ const BEST_TIME: Duration = HEARD_FOR;
 
 impl Replica {
     pub fn find_source(&mut self, cx: &mut Context) {
-        let is_founder = cx.reachable().any(|(_, report)| report.founders.contains(&self.state.election.origin()));
         let has_sources = cx.sources().next().is_some();
-        let (is_late, has_marker) = (!is_founder && has_sources, self.state.phase.survey().marker.is_some());
+        let (is_late, has_marker) = (self.is_late(cx), self.state.phase.survey().marker.is_some());
         let best_since =
             self.state.phase.seeking_mut().and_then(|seeking| seeking.is_best_since.take()).unwrap_or(cx.now);
         self.state.identity.keep_plain_keys(false);
@@ -50,9 +50,10 @@ impl Replica {
         if is_late && has_marker || gives_way {
             self.state.identity.disown_keys();
         }
+        let may_give_keys = cx.settings.adopts_keys && !is_late && !cx.has_late_keys;
         if has_sources && self.state.may_be_adopted(cx) {
             self.adopt_if_due(best_since, cx);
-        } else if self.state.identity.has_own_keys() && !has_marker && (is_late || !cx.settings.adopts_keys) {
+        } else if self.state.identity.has_own_keys() && !has_marker && !may_give_keys {
             self.state.phase.enter(Stage::Foreign);
             cx.out.closes_datastore |= cx.now.since(self.state.phase.survey().since) >= FOREIGN_PERIOD;
         } else if has_sources {
@@ -61,6 +62,22 @@ impl Replica {
             self.state.phase.go_on_seeking(false, cx);
             self.begin_if_best(best_since, cx);
         }
+    }
+
+    /// Returns true if other replicas have begun the shard without this one.
+    fn is_late(&self, view: &View) -> bool {
+        let is_founder = view.reachable().any(|(_, report)| report.founders.contains(&self.state.election.origin()));
+        !is_founder && view.sources().next().is_some()
+    }
+
+    /// Returns true if a Redis has keys from before the log, and other replicas have begun the shard without them.
+    pub fn has_late_keys(&self, view: &View) -> bool {
+        let has_unknown_keys = self.state.identity.has_own_keys() && self.state.phase.survey().marker.is_none();
+        has_unknown_keys
+            && self.state.phase.survey().keys > 0
+            && self.state.phase.is_without_source()
+            && !view.settings.has_memcached()
+            && self.is_late(view)
     }
 
     fn compare_with_sources(&mut self, best_since: Moment, cx: &mut Context) {
