@@ -86,6 +86,7 @@ groups:
     expr: |
       min by (instance) (dynomite_log_ready * dynomite_log_has_leader * (1 - dynomite_log_full)) == 0
         unless on (instance) dynomite_log_rebuilding * dynomite_log_copy_rate > 0
+        unless on (instance) dynomite_log_has_leader * (1 - dynomite_log_full) * dynomite_log_copy_remaining_seconds > 0
     for: 5m
     labels: {severity: critical}
     annotations:

@@ -204,6 +204,27 @@ tests:
         summary: The log of b is not ready, has no leader, or is full
         runbook_url: docs/monitoring.md#dynomitelogstalled
 
+# A catch-up is no alert while its end is in sight.
+- interval: 1m
+  input_series:
+  - series: 'dynomite_log_ready{instance="a"}'
+    values: '0x20'
+  - series: 'dynomite_log_has_leader{instance="a"}'
+    values: '1x20'
+  - series: 'dynomite_log_full{instance="a"}'
+    values: '0x20'
+  - series: 'dynomite_log_copy_remaining_seconds{instance="a"}'
+    values: '900-60x9 0x10'
+  alert_rule_test:
+  - {eval_time: 9m, alertname: DynomiteLogStalled, exp_alerts: []}
+  - eval_time: 16m
+    alertname: DynomiteLogStalled
+    exp_alerts:
+    - exp_labels: {severity: critical, instance: a}
+      exp_annotations:
+        summary: The log of a is not ready, has no leader, or is full
+        runbook_url: docs/monitoring.md#dynomitelogstalled
+
 # A replica that stops at the start is reported within two minutes.
 - interval: 15s
   input_series:
