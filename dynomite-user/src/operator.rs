@@ -164,6 +164,7 @@ pub fn admin(arguments: &CommandLine, words: &[String], flags: Flags) -> anyhow:
     }
     let text = match name {
         _ if as_json => text::as_json(answer.text()),
+        "jobs" if words.len() == 1 => runtime.block_on(status::jobs(&host, port, &answer.text())),
         "kernel" => kernel_usage::readable(&answer.text()),
         _ => text::readable(&answer.text()),
     };

@@ -107,3 +107,26 @@ fn a_burst_waits_for_the_links_and_what_has_waited_too_long_is_not_executed() {
     assert!((20..100).contains(&executed), "{executed} writes");
     assert!(sent <= executed * 2 * 105_000 && elections == 0, "{sent} bytes, {elections} elections");
 }
+
+#[test]
+fn a_datacenter_that_catches_up_on_a_slow_link_shows_that_at_each_replica() {
+    let mut world = narrow(&[1, 2], "dc_one");
+    world.cuts.extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
+    world.run(3000);
+    for key in 0..200 {
+        world.send(0, 0, &request(["SET", &format!("k{key}"), &"x".repeat(10_000)]));
+        world.run(5);
+    }
+    world.nodes[0].bandwidth = Some(125_000);
+    world.cuts.clear();
+    world.run(4000);
+    for _ in 0..3 {
+        let before = [1, 2].map(|at| status(&world, at).counts.entries_fetched);
+        world.run(2000);
+        for at in [1, 2] {
+            let status = status(&world, at);
+            assert!(status.inflow.is_some_and(|inflow| inflow.is_catching_up && inflow.entries_missing > 0), "{at}");
+            assert!(status.counts.entries_fetched > before[at - 1], "{at}");
+        }
+    }
+}

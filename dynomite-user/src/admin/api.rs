@@ -1,7 +1,7 @@
 //! The JSON documents of the admin API, shared by the server, `dynomite admin` and `dynomite top`.
 //! Programs depend on the names and the order of the fields. `None` is written as `null`.
 
-use dynomite_ring::ConsistencyLevel;
+use dynomite_ring::{ConsistencyLevel, NodeState};
 use dynomite_state::JobPhase;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -192,7 +192,13 @@ documents! {
     /// of the nodes that the finding is about.
     struct Finding { level: String, subject: String, finding: String, action: String, nodes: Vec<String> }
     /// The share of the keys that no datacenter serves fully, and the datacenters that do not serve all keys.
-    struct Availability { unserved_percent: u64, impaired_datacenters: Vec<String> }
+    struct Availability {
+        unserved_percent: u64, impaired_datacenters: Vec<String>,
+        /// No node of these datacenters answers. They may serve their own clients behind a partition.
+        silent_datacenters: Vec<String>,
+        /// An estimate of the keys that only nodes have which do not own them.
+        keys_unreachable: u64,
+    }
     /// A node that has the log, or says in `state` why not. `leader` is empty while there is none; an election then needs the `awaited` replicas.
     struct LogStatus { enabled: bool, state: String, leader: String, awaited: String, bytes: u64, conflicts: u64, images: u64,
         keys_copied: u64, keys_refused: u64, keys_in_doubt: u64, keys_stale: u64, version: u64, version_max: u64,
@@ -219,6 +225,24 @@ documents! {
 }
 
 impl Server {
+    /// A node that is not ready this long after its start has a fault, unless it copies keys.
+    const START_SECONDS: u64 = 60;
+
+    /// Returns true for a new process that waits only for its links, its ring or its first source.
+    pub fn is_starting(&self) -> bool {
+        use NotReadyCode::{CutOff, Datastore, Log, ModeUnknown, RingUnknown, Starting, State};
+        let is_joining = self.state == NodeState::Joining.name();
+        let is_of_start = |code: &NotReadyCode| match code {
+            Starting | RingUnknown | ModeUnknown => true,
+            State => is_joining,
+            _ => false,
+        };
+        self.uptime_seconds < Server::START_SECONDS
+            && self.certificates.is_empty()
+            && self.not_ready_codes.iter().any(is_of_start)
+            && self.not_ready_codes.iter().all(|code| is_of_start(code) || matches!(code, CutOff | Datastore | Log))
+    }
+
     /// Returns the sentence if the node is not ready for this reason.
     pub fn why_not_ready(&self, code: NotReadyCode) -> Option<&String> {
         self.not_ready.get(self.not_ready_codes.iter().position(|one| *one == code)?)

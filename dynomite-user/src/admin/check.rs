@@ -6,6 +6,7 @@ mod availability;
 mod former;
 pub mod keys;
 mod links;
+mod service;
 mod settings;
 mod sharing;
 
@@ -103,8 +104,7 @@ pub fn judge(members: &[MemberRow]) -> api::Check {
     let reports: Vec<_> = reports.into_iter().filter(|(member, _)| !causes.contains(&member.address())).collect();
     links::rings(&reports, &mut found);
     replication(&reports, &mut found);
-    elections(members, &reports, &causes, &mut found);
-    limitations(&reports, &mut found);
+    service::judge(members, &reports, &causes, &mut found);
     settings::judge(members, &reports, &mut found);
     clocks(&reports, &mut found);
     keys::judge(members, &reports, &mut found);
@@ -160,7 +160,14 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
         (_, Some(progress)) if progress.stalled => {
             found.problem(address, progress.to_string(), "check its links and the datastores, and read the node's log");
         }
+        (_, Some(progress)) if progress.loses_ground() => {
+            let action = "clients write faster than it advances, so check its links and its datastore if that lasts";
+            found.add("progress", address, progress.to_string(), action);
+        }
         (_, Some(progress)) => found.progress(address, progress.to_string()),
+        _ if member.is_starting() => {
+            found.progress(address, format!("the node is starting ({})", report.server.not_ready.join("; ")));
+        }
         ("LEAVING", _) => found.progress(address, "the node leaves when no other one needs it"),
         ("NORMAL", _) if report.server.not_ready.is_empty() => {}
         ("NORMAL", _) => {
@@ -174,7 +181,7 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
         ),
     }
     if let Some(lag) = member.lag.filter(|lag| *lag >= LAG_SECONDS && figures.is_datastore_up != Some(false))
-        && !member.is_copying()
+        && !member.is_busy()
     {
         let finding = format!("the replica has lacked writes for {}", duration(lag));
         found.problem(address, finding, "check its links and its datastore if that grows");
@@ -212,7 +219,8 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
     for certificate in &report.server.certificates {
         found.problem(address, certificate, advice::for_certificate(member));
     }
-    if report.server.datastore_slow_seconds >= SLOW_SECONDS {
+    // No client waits for a datastore that is being rebuilt.
+    if report.server.datastore_slow_seconds >= SLOW_SECONDS && !(member.is_rebuilding() && member.is_copying()) {
         let seconds = report.server.datastore_slow_seconds;
         let finding = format!("its datastore is slow: replies took over 100 ms in {seconds} of the last 10 seconds");
         found.problem(address, finding, "check the load of that datastore's host, and the SLOWLOG of a Redis");
@@ -255,7 +263,7 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
             let finding = "its datastore has lost most of its keys since the node's start, and was rebuilt for that";
             found.warning(address, finding, "look for a client that flushes the datastore, and check its clock");
         }
-        if log.keys_stale > 0 && !member.is_copying() {
+        if log.keys_stale > 0 && !member.is_busy() {
             let finding = format!("its datastore still lacks the writes of a long outage to {} keys", log.keys_stale);
             found.problem(address, finding, "wait while it copies them, and check its links if the number stays");
         }
@@ -276,7 +284,12 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
             );
         } else if log.backlog_percent >= BACKLOG_PERCENT {
             let finding = format!("the entries that another replica lacks fill {} % of its log", log.backlog_percent);
-            found.problem(address, finding, "bring back the missing replicas, or raise log_disk_bytes_max and reload");
+            if is_awaited_only_by_copies(member, reports) {
+                found.warning(address, finding, "wait until it has caught up, or raise log_disk_bytes_max and reload");
+            } else {
+                let action = "bring back the missing replicas, or raise log_disk_bytes_max and reload";
+                found.problem(address, finding, action);
+            }
         }
         if log.reduced_percent >= REDUCED_PERCENT && !log.full {
             let finding = format!("the keys that another replica lacks take {} % of their memory", log.reduced_percent);
@@ -309,47 +322,13 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
     }
 }
 
-/// Returns true if some replicas lack entries of this member, and all of them are copying.
+/// Returns true if some replicas lack entries of this member, and all of them are starting or copying.
 fn is_awaited_only_by_copies(member: &MemberRow, reports: &Reports<'_>) -> bool {
-    let is_copying =
-        |address: &String| reports.iter().any(|(other, _)| other.is_copying() && other.address() == *address);
+    let is_busy = |address: &String| reports.iter().any(|(other, _)| other.is_busy() && other.address() == *address);
     member
         .report
         .as_ref()
-        .is_some_and(|report| !report.figures.behind.is_empty() && report.figures.behind.keys().all(is_copying))
-}
-
-/// Names each group of replicas without a leader once, unless the nodes that it waits for are `causes`.
-fn elections(members: &[MemberRow], reports: &Reports<'_>, causes: &BTreeSet<String>, found: &mut Findings) {
-    let mut named = BTreeSet::new();
-    for (member, report) in reports {
-        let Some(log) = report.figures.log.as_ref().filter(|log| log.enabled && log.leader.is_empty()) else {
-            continue;
-        };
-        let has_own_fault =
-            matches!(log.state_code, LogCode::DiskFailed | LogCode::ReadOnly) || !log.diverged_from.is_empty();
-        let is_explained = log.awaited.split(", ").all(|awaited| causes.contains(awaited));
-        // The replicas of a new datacenter elect their first leader after their copies.
-        let is_new = log.rebuilding && member.is_copying();
-        if !has_own_fault && !is_explained && !is_new && named.insert((&member.datacenter, &log.awaited)) {
-            let action = match log.awaited.as_str() {
-                "" => "wait for the election".to_owned(),
-                awaited => format!("they need {awaited}: {}", advice::for_absent(awaited, members)),
-            };
-            found.problem(&member.address(), "its replicas have no leader, so quorum levels fail", action);
-        }
-    }
-}
-
-/// Names the faults with which nodes stay ready, unless a more exact finding does.
-fn limitations(reports: &Reports<'_>, found: &mut Findings) {
-    for (member, report) in reports {
-        let address = member.address();
-        let is_named = found.0.iter().any(|one| one.level != "warning" && one.subject == address);
-        if let Some(limitation) = report.server.limitation.as_ref().filter(|_| !is_named) {
-            found.problem(&address, format!("the node is {limitation}"), "read the node's log, and remove that cause");
-        }
-    }
+        .is_some_and(|report| !report.figures.behind.is_empty() && report.figures.behind.keys().all(is_busy))
 }
 
 /// Names the nodes whose clocks are wrong. If no majority says which those are, it names all that differ from a replica.
@@ -382,7 +361,7 @@ fn balance(reports: &Reports<'_>, found: &mut Findings) {
             .extend(report.datastore.iter().map(|of| (member, of)));
     }
     // The keys of a rack are uneven until its copies have ended.
-    racks.retain(|_, nodes| nodes.iter().all(|(member, _)| !member.is_copying()));
+    racks.retain(|_, nodes| nodes.iter().all(|(member, _)| !member.is_busy()));
     for nodes in racks.values() {
         let is_above = |value: u64, of: fn(&api::Datastore) -> u64, least: u64| {
             let mean = nodes.iter().map(|(_, datastore)| of(datastore)).sum::<u64>() / nodes.len() as u64;

@@ -19,6 +19,8 @@ codes! {
     /// The state of a node's log.
     enum LogCode {
         Ready, ReadOnly, DiskFailed, Diverged,
+        /// The datastore catches up. It is not read directly, but the log executes requests there.
+        Behind,
         /// The datastore serves no reads for another reason.
         NotReady,
         /// The node has plain replication, and names the reason.

@@ -52,6 +52,11 @@ impl Progress {
         self.seconds_left = (decline > 0.0 && remaining > 0).then(|| (remaining as f64 / decline).ceil() as u64);
     }
 
+    /// Returns true for a long catch-up whose missing entries have lately not become fewer.
+    pub(super) fn loses_ground(&self) -> bool {
+        self.unit == Unit::Entries && self.seconds_left.is_none() && self.seconds >= STALL_TIME.as_secs()
+    }
+
     /// Gives the figures to the jobs that wait for this copy, or adds a job for it.
     pub(super) fn add_to(&self, jobs: &mut Vec<Job>) {
         let waits = |job: &Job| job.job == Job::AUTOMATIC || job.is_unfinished() && COPYING_JOBS.contains(&&*job.name);

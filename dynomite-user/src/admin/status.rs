@@ -44,6 +44,11 @@ pub async fn status(host: &str, port: u16, format: StatusFormat) -> Result<Strin
     })
 }
 
+/// Returns the text of `dynomite admin jobs`. `own` is the node's `/v1/jobs`, and the other members' unfinished jobs follow it.
+pub async fn jobs(host: &str, port: u16, own: &str) -> String {
+    table::jobs(own, &survey(host, port, false).await.unwrap_or_default())
+}
+
 /// Returns the members that the node at this address knows, without their reports.
 pub async fn ring(host: &str, port: u16) -> Result<Vec<MemberRow>, String> {
     let described = get(host, port, "/cluster_describe").await.map_err(|why| format!("{host}:{port}: {why}"))?;

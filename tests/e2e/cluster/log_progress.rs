@@ -42,6 +42,8 @@ fn a_join_shows_its_percent_rate_and_time_left() {
     assert!(check.starts_with(&format!("PROGRESS  {}: join at ", new.peer_address())), "{check}");
     assert!(check.contains("busy: 4 members, 0 problems") && check.ends_with("All keys are served.\n"), "{check}");
     assert!(run(&file, "admin status", 0).contains(&format!("Progress\n{}  join at ", new.peer_address())));
+    let jobs = run(&file, "admin jobs", 0);
+    assert!(jobs.contains(&format!("{}  join at ", new.peer_address())) && jobs.ends_with("s left\n"), "{jobs}");
     for line in ["admin check --wait", "admin rebalance --apply"] {
         let log = tempfile::NamedTempFile::new().unwrap();
         let process = Process::start(&command(&file, line), log.path()).unwrap();

@@ -79,6 +79,7 @@ fn a_redis_in_a_rack_of_two_gives_its_other_keys_to_their_owner() {
     until("only the unreachable keys are left to report", || {
         let said = until_said(&file, "admin check", "NOT healthy");
         said.lines().rev().skip(1).all(|line| line.contains("run `dynomite admin cleanup move`"))
+            && said.contains("1 problem, 0 warnings. No client can read about ")
     });
     run(&file, "admin cleanup move", 0);
     until_said(&file, "admin jobs", "done");
@@ -102,7 +103,9 @@ fn a_redis_that_comes_after_a_write_is_imported() {
     early.ask("DYNO_CONFIG:CONN_CONSISTENCY dc_one");
     assert_eq!(early.ask("SET key7 newer"), Value::ok());
     let ((_, wanted), file) = (start_full(&mut site, hosts[0]), site.file(hosts[0]));
-    until_said(&file, "admin check", "`dynomite import --missing`");
+    until("the check advises an import, and does not call all keys served", || {
+        !until_said(&file, "admin check", "`dynomite import --missing`").contains("All keys are served")
+    });
     let import = format!("import --missing redis://:{}@{}", site.read("password"), site.running[2].1.address());
     assert!(run(&file, &import, 0).contains("305 keys are imported"));
     run(&file, "admin rebuild", 0);

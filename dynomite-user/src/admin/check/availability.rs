@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use dynomite_ring::ConsistencyLevel;
 
+use super::keys::has_unreachable_keys;
 use crate::admin::api::{Availability, Consistency, LogStatus};
-use crate::admin::codes::LogCode;
+use crate::admin::codes::{LogCode, NotReadyCode};
 use crate::admin::rebalance::plan::RING;
-use crate::admin::status::{self, MemberRow};
+use crate::admin::status::{self, MemberRow, NodeReport};
 
 /// `None`: the reports allow no statement.
 pub(super) fn judge(members: &[MemberRow]) -> Option<Availability> {
-    // Requests succeed after a loss, but they miss keys.
-    if members.iter().filter_map(log_of).any(|log| log.lost_entries > 0) {
+    if members.iter().filter_map(|member| member.report.as_ref()).any(may_withhold_keys) {
         return None;
     }
     // Without the log, a range stays with its previous owner while the new one is JOINING.
@@ -35,10 +35,27 @@ pub(super) fn judge(members: &[MemberRow]) -> Option<Availability> {
     if ranges.is_empty() || !impaired.is_empty() && members.iter().any(is_unchecked) {
         return None;
     }
+    let is_silent = |name: &String| members.iter().all(|one| one.datacenter != *name || one.report.is_none());
+    let (silent_datacenters, impaired_datacenters) = impaired.into_iter().partition(is_silent);
     Some(Availability {
         unserved_percent: (100 * unserved).div_ceil(RING),
-        impaired_datacenters: impaired.into_iter().collect(),
+        impaired_datacenters,
+        silent_datacenters,
+        keys_unreachable: members.chunk_by(MemberRow::shares_rack).map(keys_unreachable).max().unwrap_or(0),
     })
+}
+
+/// Other racks have copies of the same keys.
+fn keys_unreachable(rack: &[MemberRow]) -> u64 {
+    let datastores = rack.iter().filter_map(|member| member.report.as_ref()?.datastore.as_ref());
+    datastores.filter(|datastore| has_unreachable_keys(datastore)).map(|datastore| datastore.keys_unreachable).sum()
+}
+
+/// Returns true if requests may succeed and still miss writes: those are lost, or only a datastore that is not read has them.
+fn may_withhold_keys(report: &NodeReport) -> bool {
+    report.figures.log.as_ref().is_some_and(|log| log.lost_entries > 0 || !log.diverged_from.is_empty())
+        || report.figures.unmerged.iter().any(Option::is_some)
+        || report.server.not_ready_codes.contains(&NotReadyCode::CannotJoinLog)
 }
 
 /// Returns true if the replicas of one range in one datacenter serve reads and writes.
@@ -53,7 +70,8 @@ fn serves(replicas: &[&MemberRow]) -> bool {
                 .is_some_and(|report| report.figures.is_datastore_up != Some(false) && !report.figures.is_excluded);
         if let Some(log) = log_of(replica) {
             let has_leader = !log.leader.is_empty();
-            let serves_itself = is_readable && log.state_code == LogCode::Ready && (has_leader || !needs_quorum);
+            let executes = is_readable && log.state_code == LogCode::Ready || log.state_code == LogCode::Behind;
+            let serves_itself = executes && (has_leader || !needs_quorum);
             // The leader of a range that moves may be its previous owner.
             if !log.full && (serves_itself || replica.is_copying() && has_leader) {
                 return true;
@@ -79,20 +97,31 @@ fn state_of(member: &MemberRow) -> &str {
     member.report.as_ref().map_or("", |report| &report.state)
 }
 
-pub(super) fn text(Availability { unserved_percent, impaired_datacenters }: &Availability) -> String {
+pub(super) fn text(availability: &Availability) -> String {
+    let Availability { unserved_percent, impaired_datacenters, silent_datacenters, keys_unreachable } = availability;
     if *unserved_percent > 0 {
-        format!("Requests fail for up to {unserved_percent} % of the keys.")
-    } else if impaired_datacenters.is_empty() {
+        return format!("Requests fail for up to {unserved_percent} % of the keys.");
+    }
+    if *keys_unreachable > 0 {
+        return format!("No client can read about {keys_unreachable} keys.");
+    }
+    let listed = |names: &[String]| names.join(", ").replace(char::is_control, " ");
+    let served = if impaired_datacenters.is_empty() {
         "All keys are served.".to_owned()
     } else {
-        format!("All keys are served, but not by {}.", impaired_datacenters.join(", ").replace(char::is_control, " "))
+        format!("All keys are served, but not by {}.", listed(impaired_datacenters))
+    };
+    if silent_datacenters.is_empty() {
+        served
+    } else {
+        format!("{served} No node of {} answers the check.", listed(silent_datacenters))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::status::NodeReport;
+    use crate::admin::api::Datastore;
 
     /// Each datacenter has three racks of two nodes.
     #[track_caller]
@@ -117,5 +146,44 @@ mod tests {
         check(1, "DC_ONE", &[0, 2], "All keys are served.");
         check(2, "DC_QUORUM", &[0, 2], "All keys are served, but not by dc0.");
         check(2, "DC_EACH_SAFE_QUORUM", &[0, 2], "Requests fail for up to 50 % of the keys.");
+    }
+
+    /// Returns the statement on two datacenters of one node with the log, after `change` to the second one.
+    fn with_log(change: impl FnOnce(&mut MemberRow)) -> Option<String> {
+        let mut members = ["dc1", "dc2"].map(|name| {
+            let mut report = NodeReport { state: "NORMAL".into(), ..NodeReport::default() };
+            report.figures.log = Some(LogStatus { enabled: true, state_code: LogCode::Ready, ..LogStatus::default() });
+            let (host, datacenter) = (name.into(), name.into());
+            MemberRow { host, datacenter, tokens: vec![0], report: Some(report), ..MemberRow::default() }
+        });
+        change(&mut members[1]);
+        judge(&members).as_ref().map(text)
+    }
+
+    fn report(member: &mut MemberRow) -> &mut NodeReport {
+        member.report.as_mut().unwrap()
+    }
+
+    #[test]
+    fn a_datacenter_that_catches_up_or_is_cut_off_is_not_said_to_fail() {
+        let in_state = |code| with_log(|member| report(member).figures.log.as_mut().unwrap().state_code = code);
+        assert_eq!(in_state(LogCode::Behind).unwrap(), "All keys are served.");
+        assert_eq!(in_state(LogCode::NotReady).unwrap(), "All keys are served, but not by dc2.");
+        let cut_off = with_log(|member| member.report = None);
+        assert_eq!(cut_off.unwrap(), "All keys are served. No node of dc2 answers the check.");
+    }
+
+    #[test]
+    fn keys_that_no_client_can_read_are_not_said_to_be_served() {
+        let datastore = Datastore { keys: 100, keys_unreachable: 48, ..Datastore::default() };
+        let misplaced = with_log(|member| report(member).datastore = Some(datastore));
+        assert_eq!(misplaced.unwrap(), "No client can read about 48 keys.");
+        let withheld: [fn(&mut MemberRow); 4] = [
+            |member| report(member).server.not_ready_codes = vec![NotReadyCode::CannotJoinLog],
+            |member| report(member).figures.unmerged[0] = Some("k".into()),
+            |member| report(member).figures.log.as_mut().unwrap().diverged_from = "dc1:0".into(),
+            |member| report(member).figures.log.as_mut().unwrap().lost_entries = 1,
+        ];
+        assert_eq!(withheld.map(with_log), [const { None }; 4]);
     }
 }

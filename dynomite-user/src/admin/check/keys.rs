@@ -1,6 +1,6 @@
 //! The findings about keys that have reached a datastore past the log. Such a key may be the only copy, so no advice deletes one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Findings, Reports};
 use crate::admin::api::{Comparison, Datastore};
@@ -17,6 +17,8 @@ const FIND_CLIENT: &str = "look for a client that writes directly to a datastore
                            \"Replicas differ\" in docs/recovery.md";
 
 pub(super) fn judge(members: &[MemberRow], reports: &Reports<'_>, found: &mut Findings) {
+    // Nodes with the same tokens have copies of the same keys, so one cleanup gives them all to their owners.
+    let mut named = BTreeSet::new();
     for (member, report) in reports {
         let (address, figures) = (&member.address(), &report.figures);
         if let Some(datastore) = report.datastore.as_ref().filter(|datastore| has_unreachable_keys(datastore)) {
@@ -24,11 +26,10 @@ pub(super) fn judge(members: &[MemberRow], reports: &Reports<'_>, found: &mut Fi
                 "no client can read about {} keys of its datastore, because other nodes own them and lack them",
                 datastore.keys_unreachable
             );
-            found.problem(
-                address,
-                finding,
-                "run `dynomite admin cleanup move` on it, which gives them to their owners",
-            );
+            if named.insert(&member.tokens) {
+                let action = "run `dynomite admin cleanup move` on it, which gives them to their owners";
+                found.problem(address, finding, action);
+            }
         } else if figures.foreign_keys_kept > 0 {
             let finding =
                 format!("its last cleanup has kept {} keys that their owners lack", figures.foreign_keys_kept);

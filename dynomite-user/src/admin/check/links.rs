@@ -3,9 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dynomite_ring::NodeState;
 use dynomite_state::fence::HOW_TO_ADD;
 
 use super::{Findings, Reports};
+use crate::admin::api::RingMember;
 use crate::admin::codes::LinkCode;
 use crate::admin::status::{MemberRow, NodeReport};
 
@@ -16,6 +18,8 @@ const IF_REPLACED: &str = "if you have replaced that host, disable its service; 
 
 /// The node that reports a fault, the other end, and the reason if there is one.
 type Fault<'a> = (String, String, &'a str);
+/// A token with its datacenter and rack.
+type Place<'a> = (&'a str, &'a str, u32);
 
 /// Returns the nodes whose other findings are only symptoms.
 pub(super) fn judge(members: &[MemberRow], reports: &Reports<'_>, found: &mut Findings) -> BTreeSet<String> {
@@ -82,7 +86,9 @@ pub(super) fn judge(members: &[MemberRow], reports: &Reports<'_>, found: &mut Fi
         let lost = report.ring.iter().map(|node| &node.member).filter(|peer| !peer.up && runs(&peer.address));
         lost.map(move |peer| (address.clone(), peer.address.clone(), ""))
     });
-    for (address, others, _) in blame(unexplained(cuts, &causes), |_| false) {
+    // A node that is starting has its own line, and its links are still being dialled.
+    let starting = members.iter().filter(|member| member.is_starting()).map(MemberRow::address);
+    for (address, others, _) in blame(unexplained(cuts, &starting.chain(causes.clone()).collect()), |_| false) {
         let finding = format!("the node does not reach {}", listed(&others));
         found.problem(&address, finding, "check the network to dyn_listen, and the node's log");
     }
@@ -131,6 +137,9 @@ fn newcomers(members: &[MemberRow], reports: &Reports<'_>, causes: &BTreeSet<Str
     for (address, by) in named.rev().collect::<BTreeMap<_, _>>() {
         match reports.iter().find_map(|(_, report)| report.newcomers.get(address)) {
             _ if causes.contains(address) || members.iter().any(|member| member.address() == *address) => {}
+            Some(server) if server.is_starting() => {
+                found.progress(address, format!("the node is starting ({})", server.not_ready.join("; ")));
+            }
             Some(server) => {
                 let why = server
                     .certificates
@@ -153,22 +162,44 @@ fn newcomers(members: &[MemberRow], reports: &Reports<'_>, causes: &BTreeSet<Str
     }
 }
 
-/// Compares each node's ring with the most common one.
+/// Compares each node's ring with the most common one. The news of a joining node does not reach all members at once.
 pub(super) fn rings(reports: &Reports<'_>, found: &mut Findings) {
-    let mut groups = BTreeMap::<BTreeSet<(&str, &str, u32)>, Vec<&MemberRow>>::new();
-    for (member, report) in reports.iter().filter(|(_, report)| !report.ring.is_empty()) {
-        let tokens = report.ring.iter().flat_map(|node| node.tokens.iter().map(move |token| (&node.member, *token)));
-        let places = tokens.map(|(member, token)| (member.datacenter.as_str(), member.rack.as_str(), token));
-        groups.entry(places.collect()).or_default().push(member);
+    let mut joining = BTreeSet::new();
+    for (member, report) in reports {
+        for node in report.ring.iter().filter(|node| node.member.state == NodeState::Joining.name()) {
+            joining.extend(places_of(node));
+        }
+        if member.is_starting() {
+            joining.extend(member.tokens.iter().map(|token| (&*member.datacenter, &*member.rack, *token)));
+        }
     }
-    let mut groups: Vec<Vec<&MemberRow>> = groups.into_values().collect();
-    groups.sort_by_cached_key(|group| {
-        (std::cmp::Reverse(group.len()), group.iter().all(|member| !member.is_asked), group[0].address())
-    });
+    let settled: Vec<_> = reports.iter().filter(|(member, _)| !member.is_starting()).copied().collect();
+    let groups = by_ring(&settled, &joining);
     for group in groups.iter().skip(1) {
         let more =
             if group.len() > 1 { format!(", as do those of {} more nodes", group.len() - 1) } else { String::new() };
         let finding = format!("its ring differs from that of {}{more}", groups[0][0].address());
         found.problem(&group[0].address(), finding, "compare `dynomite admin ring` of both, and their seeds");
     }
+    if groups.len() == 1 && by_ring(&settled, &BTreeSet::new()).len() > 1 {
+        found.progress("cluster", "some members do not know a joining node yet");
+    }
+}
+
+fn places_of(node: &RingMember) -> impl Iterator<Item = Place<'_>> {
+    node.tokens.iter().map(|token| (node.member.datacenter.as_str(), node.member.rack.as_str(), *token))
+}
+
+/// Groups the members whose rings are equal apart from the `ignored` places. The largest group comes first.
+fn by_ring<'a>(reports: &Reports<'a>, ignored: &BTreeSet<Place<'a>>) -> Vec<Vec<&'a MemberRow>> {
+    let mut groups = BTreeMap::<BTreeSet<Place<'a>>, Vec<&MemberRow>>::new();
+    for &(member, report) in reports.iter().filter(|(_, report)| !report.ring.is_empty()) {
+        let places = report.ring.iter().flat_map(places_of).filter(|place| !ignored.contains(place));
+        groups.entry(places.collect()).or_default().push(member);
+    }
+    let mut groups: Vec<Vec<&MemberRow>> = groups.into_values().collect();
+    groups.sort_by_cached_key(|group| {
+        (std::cmp::Reverse(group.len()), group.iter().all(|member| !member.is_asked), group[0].address())
+    });
+    groups
 }

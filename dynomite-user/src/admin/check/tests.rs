@@ -1,5 +1,7 @@
 //! The findings for clusters with one fault.
 
+mod joins;
+
 use super::*;
 use crate::admin::codes::LinkCode;
 
@@ -70,6 +72,7 @@ fn each_fault_has_one_line() {
         report.datastore.as_mut().unwrap().memory_bytes_max = 1000;
     });
     finds("PROBLEM  b:1: its replicas have no leader", |report| {
+        report.server.limitation = Some("ready only for dc_one".into());
         report.figures.log = Some(api::LogStatus { enabled: true, ..api::LogStatus::default() });
     });
     finds("PROBLEM  b:1: the log's file cannot be written", |report| {
@@ -213,6 +216,18 @@ fn no_removal_is_advised_for_a_node_that_answers_anybody_or_may_be_in_a_majority
     members[2..].iter_mut().for_each(|member| (member.seen, member.report) = (Some("DOWN".into()), None));
     (0..2).for_each(|at| report_of(&mut members, at).ring[2..].iter_mut().for_each(|node| node.member.up = false));
     assert!(!advises(&members) && text(&judge(&members)).contains("docs/recovery.md"));
+}
+
+#[test]
+fn the_copies_of_keys_that_no_client_can_read_count_once() {
+    let mut members = five();
+    for at in 0..5 {
+        members[at].tokens = vec![0];
+        let datastore = api::Datastore { keys: 100, keys_unreachable: 48, ..Default::default() };
+        report_of(&mut members, at).datastore = Some(datastore);
+    }
+    has_one_line(&members, "PROBLEM  a:1: no client can read about 48 keys");
+    assert!(summary(&judge(&members)).ends_with(" No client can read about 48 keys.\n"));
 }
 
 #[test]

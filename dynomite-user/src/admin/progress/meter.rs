@@ -21,7 +21,11 @@ pub struct Meter {
     /// The counters of the previous status.
     keys_copied: u64,
     entries_applied: u64,
+    entries_fetched: u64,
+    keys_stale: usize,
     rebuilds: u64,
+    /// The node has begun to copy its range, and is not NORMAL yet.
+    is_in_join: bool,
     run: Option<Run>,
     /// The datastore takes no data now.
     is_paused: bool,
@@ -47,9 +51,11 @@ struct Sample {
 
 impl Meter {
     pub fn observe(&mut self, status: &Status, is_joining: bool, now: Moment) {
+        self.is_in_join &= is_joining;
         let Some(inflow) = status.inflow else {
             // A rebuild may go on when the datastore is back, so it keeps its count.
-            self.is_paused = true;
+            self.is_paused = !self.is_in_join;
+            self.wait_in_join(now);
             return;
         };
         self.is_paused = false;
@@ -57,10 +63,17 @@ impl Meter {
         let keys = increase(&mut self.keys_copied, status.counts.keys_copied);
         let entries = increase(&mut self.entries_applied, inflow.entries_applied);
         let has_restarted = increase(&mut self.rebuilds, status.counts.rebuilds) > 0;
+        // A copy of keys first fetches the log or a list of those keys, which takes minutes on a slow link.
+        let has_fetched = increase(&mut self.entries_fetched, status.counts.entries_fetched) > 0;
+        let has_listed = std::mem::replace(&mut self.keys_stale, status.keys_stale) != status.keys_stale;
         let Some((task, unit)) = self.task(status, inflow, is_joining) else {
-            self.run = None;
+            self.wait_in_join(now);
+            if !self.is_in_join {
+                self.run = None;
+            }
             return;
         };
+        self.is_in_join |= task == Task::Join;
         let mut run = match self.run.take() {
             Some(run) if (run.task, run.unit) == (task, unit) && !has_restarted => run,
             _ => Run::new(task, unit, now),
@@ -78,15 +91,27 @@ impl Meter {
             run.goal = run.goal.max(keys);
             run.goal.saturating_sub(done)
         } else if unit == Unit::Keys {
-            status.keys_stale as u64
+            status.keys_stale.max(status.keys_in_doubt) as u64
         } else {
             inflow.entries_missing
         };
         if is_first && task == Task::CatchUp {
             run.goal = remaining;
         }
+        if has_fetched || has_listed {
+            run.advanced_at = now;
+        }
         run.record(Sample { at: now, done, remaining });
         self.run = Some(run);
+    }
+
+    /// A join lasts through a change of its source and a slow reply of its datastore, and stalls if those take too long.
+    fn wait_in_join(&mut self, now: Moment) {
+        if self.is_in_join
+            && let Some(run) = &mut self.run
+        {
+            run.record(Sample { at: now, ..run.latest });
+        }
     }
 
     fn task(&self, status: &Status, inflow: Inflow, is_joining: bool) -> Option<(Task, Unit)> {
@@ -101,6 +126,8 @@ impl Meter {
             Some((Task::CatchUp, Unit::Keys))
         } else if inflow.entries_missing > 0 && (inflow.is_catching_up || has_backlog) {
             Some((Task::CatchUp, Unit::Entries))
+        } else if status.is_behind && status.keys_in_doubt > 0 {
+            Some((Task::CatchUp, Unit::Keys))
         } else {
             None
         }
@@ -110,7 +137,7 @@ impl Meter {
         let run = self.run.as_ref()?;
         let (oldest, latest) = (run.samples.front()?, run.latest);
         let age = latest.at.since(run.began_at);
-        if self.is_paused || run.unit == Unit::Entries && age < CATCH_UP_MIN {
+        if self.is_paused || run.unit == Unit::Entries && age < CATCH_UP_MIN && !self.is_in_join {
             return None;
         }
         let seconds = latest.at.since(oldest.at).max(SAMPLE_PERIOD).as_secs_f64();
@@ -141,7 +168,7 @@ impl Run {
     }
 
     fn record(&mut self, sample: Sample) {
-        // A replica that applies entries more slowly than clients write them never catches up.
+        // The writes of nearby clients are applied while the backlog is stuck, too.
         let loses_ground = self.unit == Unit::Entries
             && self.samples.front().is_some_and(|oldest| sample.remaining >= oldest.remaining);
         if sample.done > self.latest.done && !loses_ground {
@@ -166,9 +193,14 @@ mod tests {
     /// Each step has its second, the status, and the text that must follow.
     #[track_caller]
     fn check(steps: &[(u64, Status, &str)]) {
+        check_node(false, steps);
+    }
+
+    #[track_caller]
+    fn check_node(is_joining: bool, steps: &[(u64, Status, &str)]) {
         let mut meter = Meter::default();
         for (second, status, text) in steps {
-            meter.observe(status, false, Moment(0) + Duration::from_secs(*second));
+            meter.observe(status, is_joining, Moment(0) + Duration::from_secs(*second));
             assert_eq!(meter.progress().map(|progress| progress.to_string()).unwrap_or_default(), *text, "{second}");
         }
     }
@@ -207,5 +239,59 @@ mod tests {
             (62, catch_up(true, 7000, 2000), "catch-up stalled at 50 %"),
             (70, catch_up(false, 9000, 3), ""),
         ]);
+    }
+
+    fn fetched(entries: u64, mut status: Status) -> Status {
+        status.counts.entries_fetched = entries;
+        status
+    }
+
+    #[test]
+    fn a_catch_up_on_a_slow_link_stalls_only_when_nothing_arrives() {
+        check(&[
+            (0, catch_up(true, 0, 1000), ""),
+            (100, fetched(500, catch_up(true, 500, 1500)), "catch-up at 25 %, 5 entries/s"),
+            (200, fetched(1000, catch_up(true, 1000, 2000)), "catch-up at 33 %, 5 entries/s"),
+            (260, fetched(1000, catch_up(true, 2000, 2000)), "catch-up stalled at 50 %"),
+        ]);
+    }
+
+    #[test]
+    fn a_copy_of_keys_advances_while_it_fetches_their_list_or_the_log() {
+        let listed = |keys_stale| Status { keys_stale, ..rebuild(0, None, 0) };
+        check(&[
+            (0, listed(100), "catch-up at 0 %, 0 keys/s"),
+            (100, listed(200), "catch-up at 0 %, 0 keys/s"),
+            (160, listed(200), "catch-up stalled at 0 %"),
+        ]);
+        check(&[
+            (0, rebuild(0, Some(1000), 0), "rebuild at 0 %, 0 keys/s"),
+            (100, fetched(500, rebuild(0, Some(1000), 0)), "rebuild at 0 %, 0 keys/s"),
+            (160, fetched(500, rebuild(0, Some(1000), 0)), "rebuild stalled at 0 %"),
+        ]);
+    }
+
+    #[test]
+    fn the_copy_of_keys_that_keep_a_datastore_from_being_read_is_a_catch_up() {
+        let copying = |is_behind, keys_in_doubt, done| Status { is_behind, keys_in_doubt, ..rebuild(0, None, done) };
+        check(&[
+            (0, copying(false, 100, 0), ""),
+            (1, copying(true, 100, 0), "catch-up at 0 %, 0 keys/s"),
+            (3, copying(true, 80, 20), "catch-up at 20 %, 10 keys/s, 8s left"),
+        ]);
+    }
+
+    #[test]
+    fn a_join_has_no_gap_until_the_node_is_normal() {
+        let seeking = Status { is_rebuilding: true, ..rebuild(1, None, 200) };
+        let steps = [
+            (0, rebuild(1, Some(1000), 0), "join at 0 %, 0 keys/s"),
+            (1, rebuild(1, Some(1000), 200), "join at 20 %, 200 keys/s, 4s left"),
+            (2, Status::default(), "join at 20 %, 100 keys/s, 8s left"),
+            (4, seeking.clone(), "join at 20 %, 50 keys/s, 16s left"),
+            (61, seeking, "join stalled at 20 %"),
+            (62, catch_up(true, 5000, 10), "catch-up at 0 %, 0 entries/s"),
+        ];
+        check_node(true, &steps);
     }
 }

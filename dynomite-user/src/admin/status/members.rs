@@ -187,6 +187,15 @@ impl MemberRow {
         self.progress().is_some_and(|progress| !progress.stalled)
     }
 
+    pub fn is_starting(&self) -> bool {
+        self.report.as_ref().is_some_and(|report| report.server.is_starting())
+    }
+
+    /// Returns true if it lacks data for a reason that passes by itself.
+    pub fn is_busy(&self) -> bool {
+        self.is_copying() || self.is_starting()
+    }
+
     pub fn is_rebuilding(&self) -> bool {
         self.report.as_ref().and_then(|report| report.figures.log.as_ref()).is_some_and(|log| log.rebuilding)
     }

@@ -1,4 +1,4 @@
-//! Formats the members as the table of `dynomite admin status`, or as its JSON. Pure.
+//! Formats the members as the table of `dynomite admin status`, as its JSON, or as the list of `jobs`. Pure.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -9,6 +9,7 @@ use super::members::{MemberRow, NodeReport};
 use super::units::{bytes, duration};
 use crate::admin::api::{self, Comparison, Healing, LogStatus};
 use crate::admin::check::advice;
+use crate::admin::text::{printable, readable};
 
 const LEGEND: &str = "U up, D down; N normal, J joining, B being rebuilt, S standby, W writes only, R resuming, L leaving, X left, ! refused by the cluster; ? and -: its stats port does not answer\n";
 const TITLES: [&str; 14] = [
@@ -78,6 +79,30 @@ pub fn text(members: &[MemberRow]) -> String {
         let _ = writeln!(out, "{}{address}  {progress}", if number == 0 { "\nProgress\n" } else { "" });
     }
     out
+}
+
+/// `own` is the document with the jobs of the node that was asked.
+pub fn jobs(own: &str, members: &[MemberRow]) -> String {
+    let mut others = String::new();
+    for member in members.iter().filter(|member| !member.is_asked) {
+        let mut lines: Vec<String> = member.progress().map(ToString::to_string).into_iter().collect();
+        for job in member.report.iter().flat_map(|report| &report.jobs) {
+            // A job with a unit waits for the copy, which has its line.
+            if job.is_unfinished() && job.unit.is_none() {
+                lines.push(format!("{} at {} %, {} for {}", job.name, job.percent, job.state, duration(job.seconds)));
+            }
+        }
+        for line in lines {
+            let _ = writeln!(others, "{}", printable(&format!("{}  {line}", member.address())));
+        }
+    }
+    if others.is_empty() {
+        readable(own)
+    } else if own.trim() == "[]" {
+        format!("Jobs of other members\n{others}")
+    } else {
+        format!("{}\nJobs of other members\n{others}", readable(own))
+    }
 }
 
 fn row(member: &MemberRow) -> [String; TITLES.len()] {
@@ -188,7 +213,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::admin::codes::Unit;
+    use crate::admin::codes::{Task, Unit};
     use crate::admin::status::figures::Figures;
     use crate::admin::status::members::{add_lags, members};
 
@@ -208,6 +233,30 @@ mod tests {
         };
         assert!(line(false).contains("NO LEADER without n3:8101"));
         assert!(line(true).contains("Log\nn1:1  the cluster refuses this node\n"), "{}", line(true));
+    }
+
+    #[test]
+    fn the_jobs_of_other_members_follow_the_own_ones() {
+        let (percent, seconds_left) = (Some(43), Some(61));
+        let join = api::Progress {
+            task: Task::Join,
+            unit: Unit::Keys,
+            percent,
+            per_second: 90,
+            seconds_left,
+            ..Default::default()
+        };
+        let job = |state: &str| api::Job { job: 1, name: "repair".into(), state: state.into(), ..Default::default() };
+        let mut report = NodeReport { jobs: vec![job("running"), job("done")], ..NodeReport::default() };
+        join.add_to(&mut report.jobs);
+        report.server.progress = Some(join);
+        let mut members = [MemberRow { host: "n".into(), port: 1, report: Some(report), ..MemberRow::default() }];
+        let others =
+            "Jobs of other members\nn:1  join at 43 %, 90 keys/s, 1m 1s left\nn:1  repair at 0 %, running for 0s\n";
+        assert_eq!(jobs("[]\n", &members), others);
+        assert_eq!(jobs(r#"[{"job":1}]"#, &members), format!("JOB\n1\n\n{others}"));
+        members[0].is_asked = true;
+        assert_eq!(jobs("[]\n", &members), "none\n");
     }
 
     #[test]

@@ -36,6 +36,7 @@ fn code_of(status: &Status) -> LogCode {
     match status.obstacle.as_deref() {
         Some(Status::DISK_FAILED) => LogCode::DiskFailed,
         Some(Status::DIVERGED) => LogCode::Diverged,
+        Some(_) if status.is_behind => LogCode::Behind,
         Some(_) => LogCode::NotReady,
         None if status.write_refusal.is_some() => LogCode::ReadOnly,
         None => LogCode::Ready,

@@ -14,6 +14,8 @@ pub struct Counts {
     pub batches: u64,
     pub entries_made: u64,
     pub entries_received: u64,
+    /// Those of them that a replica had missed, and has asked for.
+    pub entries_fetched: u64,
     /// Effects that came after a concurrent effect on their key.
     pub conflicts: u64,
     pub images_logged: u64,
@@ -47,6 +49,7 @@ impl Counts {
         self.batches += other.batches;
         self.entries_made += other.entries_made;
         self.entries_received += other.entries_received;
+        self.entries_fetched += other.entries_fetched;
         self.conflicts += other.conflicts;
         self.images_logged += other.images_logged;
         self.keys_copied += other.keys_copied;
@@ -114,6 +117,8 @@ pub struct Status {
     pub impairment: Option<Impairment>,
     /// Why this node's datastore must not be read. `None`: it may.
     pub obstacle: Option<String>,
+    /// The replicas execute calls despite the obstacle, because they only catch up.
+    pub is_behind: bool,
     /// Why this node serves only reads. No other replica of the datacenter takes writes either.
     pub write_refusal: Option<String>,
     /// The shards that this node owns, and those that it still has although it no longer owns them.
@@ -177,6 +182,9 @@ impl Status {
     pub(crate) fn add(&mut self, shard: Status) {
         self.leader = if self.shards == 0 { shard.leader } else { shard.leader.and(self.leader) };
         (self.shards, self.shards_led) = (self.shards + 1, self.shards_led + shard.shards_led);
+        if shard.obstacle.is_some() {
+            self.is_behind = shard.is_behind && (self.is_behind || self.obstacle.is_none());
+        }
         self.obstacle = self.obstacle.take().or(shard.obstacle);
         self.write_refusal = self.write_refusal.take().or(shard.write_refusal);
         self.term = self.term.max(shard.term);

@@ -166,7 +166,8 @@ impl Replica {
 
     fn inflow(&self, view: &View) -> Inflow {
         let ReplicaState { log, rewind, applied, phase, .. } = &self.state;
-        let is_catching_up = self.streams.is_catching_up() || self.feed.is_fetching() || rewind.is_some();
+        let is_fed = self.feed.is_fetching() || self.repair.bridge.is_listing() || view.has_forerunner();
+        let is_catching_up = self.streams.is_catching_up() || is_fed || rewind.is_some();
         let mut available = log.logged().clone();
         for (_, report) in view.reachable() {
             available.join(&report.logged);
@@ -211,6 +212,7 @@ impl Replica {
         let why = self.why_unable(view).map(str::to_owned);
         Status {
             obstacle: why.clone().filter(|_| !self.is_read_only(view)),
+            is_behind: why.is_some() && self.fitness(view) == Fitness::Behind,
             write_refusal: why.filter(|_| self.is_read_only(view)),
             leader: self.state.election.leader(view),
             shards_led: self.state.election.led_term().iter().count(),

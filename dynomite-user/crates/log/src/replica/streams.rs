@@ -123,6 +123,7 @@ impl Replica {
     pub fn on_entries(&mut self, from: NodeId, entries: Vec<Arc<Entry>>, more: Option<bool>, cx: &mut Context) {
         for entry in entries {
             if self.state.log.accepts(&entry) {
+                cx.counts.entries_fetched += u64::from(more.is_some());
                 self.accept(entry, cx);
             } else if !entry.is_within(self.state.log.logged()) {
                 self.streams.early_bytes += entry.bytes();
