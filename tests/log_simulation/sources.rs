@@ -9,7 +9,7 @@ use crate::datastore::{OWN_DATABASE, Policy};
 use crate::histories::{QUORUM, cluster, isolate, status, values, with_and_without};
 use crate::host::Restored;
 use crate::outages;
-use crate::shards::{ask, keys};
+use crate::shards::{HALF, ask, keys};
 use crate::world::World;
 
 fn has_diverged(world: &World) -> bool {
@@ -271,6 +271,84 @@ fn a_cluster_without_a_write_adopts_the_keys_of_late_replicas() {
     let mut world = start_late_with_keys(&[0], Some("SET new 1"));
     assert!(status(&world, 0).has_foreign_keys);
     assert_eq!([values(&mut world, "old0"), values(&mut world, "new")], [["1", "", ""], ["", "1", "1"]]);
+}
+
+#[test]
+fn a_node_that_is_late_for_one_of_its_shards_deletes_no_key() {
+    let mut world = crate::shards::start(&[&[0], &[0, HALF], &[0, HALF]]);
+    let members = world.members();
+    for &at in &members {
+        world.kill(at, true);
+    }
+    world.run(2500);
+    for &at in &members {
+        world.lose_files(at, false);
+        world.empty_datastore(at);
+    }
+    // The owners of one half begin without the first rack, and those of the other half start with it.
+    for at in [2, 5] {
+        world.start(at);
+    }
+    world.run(10_000);
+    let millis = world.wall_millis(0);
+    for key in 0..40 {
+        world.nodes[0].datastore.serve(&mut 0, &words(&format!("SET old{key} 1")), millis);
+    }
+    for at in [0, 3, 6] {
+        world.start(at);
+    }
+    world.run(15_000);
+    let millis = world.wall_millis(0);
+    assert_eq!(world.nodes[0].datastore.keys(millis).len(), 40);
+    assert!(status(&world, 0).has_foreign_keys);
+    // The cluster must take the import of those keys.
+    assert_eq!(ask(&mut world, 0, 0, QUORUM), "+OK\r\n");
+    crate::shards::fill(&mut world);
+}
+
+#[test]
+fn the_pop_of_an_element_whose_push_is_lost_is_no_double_pop() {
+    let mut world = cluster(&[3], false);
+    assert_eq!(ask(&mut world, 0, 0, "SET old 1"), "+OK\r\n");
+    let snapshots = [0, 1, 2].map(|at| world.snapshot(at));
+    assert_eq!(ask(&mut world, 0, 0, "RPUSH queue a b c"), ":3\r\n");
+    // The logs drop the push, and keep the pop.
+    for _ in 0..8 {
+        assert_eq!(ask(&mut world, 0, 0, &format!("SET old {}", "x".repeat(400_000))), "+OK\r\n");
+        world.run(2200);
+    }
+    world.send(0, 0, &words("LPOP queue"));
+    world.run(50);
+    for at in 0..3 {
+        world.kill(at, false);
+    }
+    for (at, snapshot) in snapshots.iter().enumerate() {
+        world.restore(at, snapshot, Restored::Datastore);
+        world.start(at);
+    }
+    assert_eq!(keys(&mut world), ["old"]);
+    assert!(outages::lost(&world) > 0);
+    assert_eq!([0, 1, 2].map(|at| status(&world, at).counts.double_pops.count), [0; 3]);
+}
+
+#[test]
+fn a_replay_does_not_count_a_double_pop_again() {
+    let mut world = cluster(&[1, 1], false);
+    assert_eq!(ask(&mut world, 0, 0, "RPUSH queue a b c"), ":3\r\n");
+    let snapshot = world.snapshot(0);
+    outages::cut(&mut world, 1);
+    for at in 0..2 {
+        assert_eq!(ask(&mut world, at, at, "LPOP queue"), "$1\r\na\r\n");
+    }
+    world.cuts.clear();
+    let double_pops = |world: &World| status(world, 0).counts.double_pops.count;
+    while double_pops(&world) == 0 {
+        assert!(world.now < 60_000);
+        world.run(10);
+    }
+    world.restore(0, &snapshot, Restored::Datastore);
+    assert_eq!(keys(&mut world), ["queue"]);
+    assert_eq!((double_pops(&world), status(&world, 0).counts.rebuilds), (1, 0));
 }
 
 #[test]
