@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use dynomite_log::record::Recovered;
+use dynomite_log::record::{InheritedFile, Recovered};
 use dynomite_log::{FileChange, FilePiece, Vector};
 
 use crate::world::World;
 
 /// A file of the log: its bytes, how many of them are synced, and the entries up to its end. A snapshot shares the bytes.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct File(Rc<Vec<u8>>, usize, Vector);
 
 /// The files of a node by shard, and before them those that a start does not read.
@@ -37,6 +37,15 @@ impl Files {
 
     fn of(&self, shard: u64) -> impl DoubleEndedIterator<Item = &File> {
         [&self.1, &self.0].into_iter().filter_map(move |files| files.get(&shard)).flatten()
+    }
+
+    /// Gives a shard the files that precede its first one. The daemon syncs them together with that one.
+    fn inherit(&mut self, shard: u64, inherited: &[InheritedFile]) {
+        for InheritedFile { shard: from, age } in inherited {
+            let File(bytes, ..) = self.of(*from).nth_back(*age as usize).cloned().unwrap_or_default();
+            let synced = bytes.len();
+            self.1.entry(shard).or_default().push(File(bytes, synced, Vector::default()));
+        }
     }
 
     pub fn read_last(&self, shard: u64, count: usize) -> Recovered {
@@ -91,7 +100,11 @@ impl World {
         }
         let fails_at = (node.is_disk_full && !changes.is_empty()).then(|| self.random.usize(..changes.len()));
         for (number, (shard, change)) in changes.into_iter().enumerate() {
-            let (files, mut fails) = (node.files.0.entry(shard).or_default(), fails_at == Some(number));
+            let mut fails = fails_at == Some(number);
+            if !fails && let FileChange::Begin(segment) = &change {
+                node.files.inherit(shard, &segment.inherited);
+            }
+            let files = node.files.0.entry(shard).or_default();
             let retired = node.files.1.entry(shard).or_default();
             match change {
                 FileChange::Append(records) => {
@@ -120,6 +133,7 @@ impl World {
                     let synced = segment.start.len();
                     files.push(File(Rc::new(segment.start), synced, Vector::default()));
                 }
+                FileChange::Sync => node.files.sync(),
                 FileChange::DeleteAll => (*files, *retired) = Default::default(),
             }
             if fails {

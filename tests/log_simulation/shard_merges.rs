@@ -1,12 +1,15 @@
 //! Shards with the same owners merge under writes, also when a node or a datastore fails at any step.
 
+mod saves;
+
 use dynomite_log::message::MergeStep;
 use dynomite_log::{Version, Writer};
 use dynomite_ring::ConsistencyLevel::{self, DcOne, DcQuorum};
 use dynomite_tests::resp::words;
 
+use crate::datastore::Datastore;
 use crate::faults::{Fault, inject};
-use crate::histories::status;
+use crate::histories::{QUORUM, status};
 use crate::shards::{HALF, ask, fill, keys, replies, start};
 use crate::world::{World, settings};
 
@@ -20,9 +23,11 @@ struct Shape {
     level: ConsistencyLevel,
     has_memcached: bool,
     is_memory_only: bool,
+    has_save_points: bool,
 }
 
-const REDIS: Shape = Shape { racks: &[3], level: DcQuorum, has_memcached: false, is_memory_only: false };
+const REDIS: Shape =
+    Shape { racks: &[3], level: DcQuorum, has_memcached: false, is_memory_only: false, has_save_points: false };
 const MEMCACHED: Shape = Shape { has_memcached: true, ..REDIS };
 const DATACENTERS: Shape = Shape { racks: &[2, 1], level: DcOne, ..REDIS };
 const WITHOUT_FILES: Shape = Shape { level: DcOne, is_memory_only: true, ..REDIS };
@@ -50,6 +55,7 @@ struct Counter {
     period: u64,
     is_waiting: bool,
     acknowledged: u64,
+    acknowledged_at: Vec<u64>,
     /// The increments that have failed or got no reply.
     uncertain: u64,
 }
@@ -58,6 +64,7 @@ struct Load {
     world: World,
     shape: Shape,
     counters: Vec<Counter>,
+    before_growth: Vec<Datastore>,
 }
 
 impl Load {
@@ -66,7 +73,10 @@ impl Load {
         let mut world = World::with_tokens(fastrand::Rng::with_seed(seed), shape.racks, |_| vec![vec![0], Vec::new()]);
         world.level = shape.level;
         world.jitter = 4;
-        world.restart_all(|node| node.is_memory_only = shape.is_memory_only);
+        world.restart_all(|node| {
+            node.is_memory_only = shape.is_memory_only;
+            node.datastore.saved_at = shape.has_save_points.then_some(0);
+        });
         if shape.has_memcached {
             world.use_memcached(shape.level);
         }
@@ -83,7 +93,8 @@ impl Load {
         }
         world.run(300);
         world.deaths.clear();
-        let mut load = Load { world, shape, counters };
+        let mut load = Load { world, shape, counters, before_growth: Vec::new() };
+        load.before_growth = load.snapshots();
         load.write_for(100);
         load.settle();
         load.world.join(0, vec![HALF]);
@@ -95,6 +106,10 @@ impl Load {
         load
     }
 
+    fn snapshots(&self) -> Vec<Datastore> {
+        self.world.nodes.iter().map(|node| node.datastore.save()).collect()
+    }
+
     fn step(&mut self, writes: bool) {
         let world = &mut self.world;
         for (client, counter) in self.counters.iter_mut().enumerate() {
@@ -102,7 +117,10 @@ impl Load {
             if counter.is_waiting && (!reply.is_empty() || world.deaths.contains(&counter.node)) {
                 counter.is_waiting = false;
                 match reply.trim_start_matches(':').trim_end().parse::<u64>() {
-                    Ok(_) => counter.acknowledged += 1,
+                    Ok(_) => {
+                        counter.acknowledged += 1;
+                        counter.acknowledged_at.push(world.now);
+                    }
                     Err(_) => counter.uncertain += 1,
                 }
             }
@@ -140,6 +158,17 @@ impl Load {
         }
         let all: Vec<_> = self.world.members().into_iter().map(|at| status(&self.world, at)).collect();
         panic!("the cluster does not settle: {all:?}");
+    }
+
+    /// Begins a merge. The first node at the step has not sent its notice far, and the others are still before that step.
+    fn merge_until(&mut self, step: MergeStep) {
+        assert_eq!(order_merge(&mut self.world, 0), 1);
+        let has_reached = |writer: &Writer| writer.merge_step() >= Some(step);
+        let deadline = self.world.now + 1000;
+        while !self.world.nodes.iter().flat_map(|node| &node.writer).any(has_reached) {
+            assert!(self.world.now < deadline, "no node reaches the step");
+            self.step(true);
+        }
     }
 
     /// Merges the shards. No request may fail, and every node must stay readable and ready.
@@ -194,14 +223,7 @@ fn check_faults(shape: Shape, faults: &[Fault]) {
             let mut load = Load::after_shrinking(shape, seed);
             let victim = load.world.members()[seed as usize % 3];
             println!("{fault:?} at node {victim} in step {step:?}");
-            assert_eq!(order_merge(&mut load.world, 0), 1);
-            // The first node at a step has not sent its notice far, and the others are still before that step.
-            let has_reached = |writer: &Writer| writer.merge_step() >= Some(step);
-            let deadline = load.world.now + 1000;
-            while !load.world.nodes.iter().flat_map(|node| &node.writer).any(has_reached) {
-                assert!(load.world.now < deadline, "no node reaches the step");
-                load.step(true);
-            }
+            load.merge_until(step);
             inject(*fault, victim, &mut load.world);
             // Both sides of a partition write after the attempt has timed out.
             load.write_for(if *fault == Fault::Isolate { 3500 } else { 200 });
@@ -257,6 +279,26 @@ fn no_failure_during_a_merge_loses_a_write_of_two_datacenters() {
 #[test]
 fn no_failure_during_a_merge_loses_a_write_of_nodes_without_files() {
     check_faults(WITHOUT_FILES, &[Fault::Kill, Fault::LostConnection, Fault::Isolate]);
+}
+
+#[test]
+fn a_node_that_stays_down_stops_only_quorum_requests_and_only_after_the_logs_have_ended() {
+    for (step, has_leader) in [(MergeStep::Quiet, true), (MergeStep::Closed, false)] {
+        let mut load = Load::after_shrinking(Shape { level: DcOne, ..REDIS }, 1);
+        load.merge_until(step);
+        let world = &mut load.world;
+        let has_reached = |at: &usize| world.nodes[*at].writer.as_ref().unwrap().merge_step() >= Some(step);
+        let survivor = world.members().into_iter().find(has_reached).unwrap();
+        let victim = if survivor == 0 { 2 } else { 0 };
+        world.kill(victim, true);
+        world.run(5000);
+        assert_eq!(ask(world, survivor, 97, "INCR plain"), ":1\r\n");
+        let reply = ask(world, survivor, 98, &format!("{QUORUM};INCR decided"));
+        assert_eq!(reply == "+OK\r\n:1\r\n", has_leader, "{step:?}: {reply}");
+        world.start(victim);
+        world.run(5000);
+        assert_eq!(ask(world, survivor, 96, &format!("{QUORUM};INCR later")), "+OK\r\n:1\r\n");
+    }
 }
 
 #[test]

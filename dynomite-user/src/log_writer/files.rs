@@ -1,5 +1,6 @@
 //! The files of the log: one directory for each shard, with numbered files of which the last one is appended to.
 //! A file that is kept only for a restart of the datastore or for an absent replica ends in `.old` instead of `.log`, and a start does not read it.
+//! A shard that comes from a division or a merge has hard links to the files of the previous shards as such files.
 //! Owns: their names, and the thread that syncs and deletes them. `dynomite_log::record` has their content.
 
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-use dynomite_log::record::{Recovered, Segment};
+use dynomite_log::record::{InheritedFile, Recovered, Segment};
 use dynomite_log::{FileChange, FilePiece, Vector};
 
 use super::original;
@@ -97,7 +98,8 @@ fn recover_file_numbers(directory: &Path, shard: u64) -> io::Result<Vec<u64>> {
 fn room_for(directory: &Path) -> io::Result<u64> {
     let system = rustix::fs::statvfs(directory)?;
     let shards = fs::read_dir(directory)?.flatten().filter_map(|shard| fs::read_dir(shard.path()).ok());
-    let used: u64 = shards.flatten().filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
+    let files = shards.flatten().filter_map(|file| file.ok()?.metadata().ok());
+    let used: u64 = files.map(|file| file.len() / file.nlink().max(1)).sum();
     Ok(system.f_bavail.saturating_mul(system.f_frsize).saturating_add(used) / 2)
 }
 
@@ -128,7 +130,10 @@ fn sync_until_closed(directory: &Path, orders: &Receiver<SyncOrder>) -> io::Resu
                 }
             }
             Ok(SyncOrder::Delete { shard, directory }) => {
-                current.remove(&shard);
+                // Another shard may have inherited the file.
+                if let Some(file) = current.remove(&shard) {
+                    file.sync_data()?;
+                }
                 let _ = fs::remove_dir_all(directory);
             }
             Err(RecvTimeoutError::Timeout) => {}
@@ -207,11 +212,14 @@ impl Files {
 
     /// Opens the file of a shard that has so many later ones.
     fn open_by_age(&self, shard: u64, age: u64) -> io::Result<File> {
+        self.with_path(shard, age, File::open)
+    }
+
+    fn with_path<T>(&self, shard: u64, age: u64, act: impl Fn(PathBuf) -> io::Result<T>) -> io::Result<T> {
         let number = self.shards.get(&shard).and_then(|files| files.number.checked_sub(age));
         let number = number.ok_or(io::ErrorKind::NotFound)?;
         // The other thread may rename the file meanwhile.
-        File::open(path_of(&self.directory, shard, number))
-            .or_else(|_| File::open(retired_path_of(&self.directory, shard, number)))
+        act(path_of(&self.directory, shard, number)).or_else(|_| act(retired_path_of(&self.directory, shard, number)))
     }
 
     /// Reads the last files of a shard, also retired ones. A file that cannot be read leaves a gap, which the writer notices.
@@ -252,17 +260,39 @@ impl Files {
                 current.map_or(Ok(()), |mut file| write_chain(&mut records, &mut file))
             }
             FileChange::Begin(segment) => self.begin(shard, segment),
+            FileChange::Sync => self.sync(),
             FileChange::DeleteAll => self.delete(shard),
+        }
+    }
+
+    /// A file that cannot be linked leaves a gap, which the writer notices.
+    fn inherit(&mut self, shard: u64, inherited: &[InheritedFile]) {
+        let mut failure = None;
+        for file in inherited {
+            let files = self.shards.entry(shard).or_default();
+            files.number += 1;
+            files.retired.push(files.number);
+            let link = retired_path_of(&self.directory, shard, files.number);
+            failure = self.with_path(file.shard, file.age, |path| fs::hard_link(path, &link)).err().or(failure);
+        }
+        if let Some(error) = failure {
+            tracing::warn!(
+                "a file of the log in {} cannot be linked: {error}; run BGSAVE if the datastore has no AOF, because the log \
+                 cannot replay onto its last snapshot",
+                self.directory.display()
+            );
         }
     }
 
     /// A file gets its name when its start is complete, because the start replaces the state of earlier files.
     #[cold]
     fn begin(&mut self, shard: u64, segment: Segment) -> io::Result<()> {
-        let (new, files) = (self.directory.join("new"), self.shards.entry(shard).or_default());
+        let new = self.directory.join("new");
         let mut file = private_files::create(&new)?;
         file.write_all(&segment.start)?;
         private_files::create_directory(&directory_of(&self.directory, shard))?;
+        self.inherit(shard, &segment.inherited);
+        let files = self.shards.entry(shard).or_default();
         fs::rename(&new, path_of(&self.directory, shard, files.number + 1))?;
         let file = Arc::new(file);
         if files.current.replace(file.clone()).is_some() {
@@ -326,6 +356,26 @@ mod tests {
         files.syncer.send(SyncOrder::Begin { shard: 0, file, retired: Vec::new(), needless: Vec::new() }).unwrap();
         assert!(next_error(&mut files).is_some_and(|error| error.to_string().contains("cannot be synced")));
         assert!(original::is_copy(directory.path()));
+    }
+
+    #[test]
+    fn inherited_files_outlast_their_shards_and_a_restart() {
+        let begin = |start: &str, inherited: &[(u64, u64)]| {
+            let inherited: Vec<_> = inherited.iter().map(|&(shard, age)| InheritedFile { shard, age }).collect();
+            let (logged, floor) = Default::default();
+            FileChange::Begin(Segment { start: start.into(), logged, floor, files_kept: 9, inherited })
+        };
+        let directory = tempfile::tempdir().unwrap();
+        let (mut files, _) = Files::open(directory.path()).unwrap();
+        let mut changes = vec![(1, begin("a", &[])), (1, begin("b", &[])), (2, begin("c", &[]))];
+        changes.extend([(3, begin("d", &[(1, 1), (1, 0), (2, 7), (2, 0)])), (3, FileChange::Sync)]);
+        changes.extend([(1, FileChange::DeleteAll), (2, FileChange::DeleteAll)]);
+        files.apply(&mut changes).unwrap();
+        drop(files);
+        let (files, contents) = Files::open(directory.path()).unwrap();
+        let read = |age| files.open_by_age(3, age).and_then(io::read_to_string).unwrap_or_default();
+        assert_eq!([4, 3, 2, 1, 0].map(read), ["a", "b", "", "c", "d"]);
+        assert_eq!(contents.len(), 1);
     }
 
     #[test]

@@ -32,6 +32,7 @@ mod streams;
 use std::collections::VecDeque;
 
 use dynomite_base::Moment;
+use dynomite_ring::TokenSet;
 
 use self::apply::flush::Listing;
 use self::apply::replay::Replay;
@@ -282,13 +283,13 @@ impl Replica {
     }
 
     /// This replica is now that of a part of its shard, and has no files yet.
-    pub fn on_divided(&mut self, cx: &mut Context) {
+    pub fn on_divided(&mut self, whole: &TokenSet, cx: &mut Context) {
         self.markers.set_tokens(&cx.tokens);
         // The first file of the part has the keys that stay.
         self.repair.queue.retain(|key| cx.holds(key), Exit::Disowned, &mut Default::default());
         self.listing.iter_mut().for_each(|listing| listing.retain(cx));
         self.state.phase.restart_deletion();
-        self.begin_file(true, cx);
+        self.begin_part(whole, cx);
     }
 
     /// From now on this replica is another voter, and has another stream.

@@ -150,6 +150,8 @@ impl Writer {
     pub fn set_ring(&mut self, ring: Ring) {
         if let Some(merge) = &mut self.merge {
             merge.fail("the ring has changed");
+            // A closed owner must start its prepared log before the ring gives it an empty one.
+            self.advance_merge();
         }
         self.cx.view.ring = Arc::new(ring);
         self.partition.is_due = true;

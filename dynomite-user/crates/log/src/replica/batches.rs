@@ -55,6 +55,7 @@ impl Replica {
         if !self.session.may_send(cx.now) {
             return self.send_reads(jobs, cx);
         }
+        self.leave_ancestor_if_done(cx);
         if self.state.rewind.is_some() && self.state.applied.includes(self.state.log.floor()) {
             tracing::info!("the datastore has got the entries from the files");
             self.state.rewind = None;

@@ -1,5 +1,6 @@
 //! Decides how long the memory and the files keep an entry.
 
+pub mod ancestors;
 pub mod files;
 pub mod older_files;
 pub mod reduction;

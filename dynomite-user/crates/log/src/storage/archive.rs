@@ -3,12 +3,14 @@
 //! The memory drops entries as usual, and a start reads only the files that it needs for those. When a marker is behind the
 //! floor, the replica reads the older files (`replica::retention::older_files`).
 //! The same list has the files that are kept for an absent replica (`backlog`).
+//! The parts of a divided shard inherit its files, and a merged shard keeps those of its parts as `Ancestors`.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use dynomite_base::Moment;
 use dynomite_protocol::resp::info_fields::value_of;
+use dynomite_ring::TokenSet;
 
 use crate::base::rules::Rule;
 use crate::model::effect::Value;
@@ -16,7 +18,8 @@ use crate::model::history;
 use crate::model::position::Vector;
 use crate::model::settings::Limits;
 use crate::model::version::Version;
-use crate::storage::record::FileStart;
+use crate::storage::ancestors::{Ancestor, Ancestors};
+use crate::storage::file_start::FileStart;
 use crate::transport::message::FileState;
 use crate::transport::view::View;
 
@@ -27,8 +30,9 @@ pub const FILES_MAX: usize = 1024;
 pub struct Archive {
     /// The files that are kept. The last one is the current one.
     files: Vec<FileStart>,
-    /// The number of files that this process has taken off the list.
-    removed: u64,
+    /// The number by which this process knows the first of them. The files of the ancestors have the numbers before it.
+    first_number: u64,
+    pub ancestors: Ancestors,
     /// The disk may have more than the memory.
     has_room: bool,
     saves: Saves,
@@ -55,8 +59,15 @@ struct Saves {
 }
 
 impl Archive {
-    pub fn recover(files: Vec<FileStart>) -> Archive {
-        Archive { files, ..Archive::default() }
+    pub fn recover(files: Vec<FileStart>, ancestors: Vec<Ancestor>, now: Moment) -> Archive {
+        let ancestors = Ancestors::new(ancestors);
+        let first_number = ancestors.files().count() as u64;
+        let mut archive = Archive { files, first_number, ancestors, ..Archive::default() };
+        if first_number > 0 {
+            // An AOF may still lack the last entries of the ancestors.
+            archive.recent_floors.push_back((now, Vector::default()));
+        }
+        archive
     }
 
     pub fn files(&self) -> &[FileStart] {
@@ -76,22 +87,49 @@ impl Archive {
     }
 
     pub fn forget_files(&mut self) {
-        self.removed += self.files.drain(..).count() as u64;
+        self.first_number += self.files.drain(..).count() as u64;
+    }
+
+    /// The log has skipped entries up to this floor, so no replay may begin before it.
+    pub fn on_skip(&mut self, floor: &Vector) {
+        for file in &mut self.files {
+            file.logged.join(floor);
+        }
+    }
+
+    /// Becomes the archive of a part of the shard. Returns the ages of the files that the part inherits, the oldest first.
+    pub fn divide(&mut self, whole: &TokenSet, part: &TokenSet) -> Vec<u64> {
+        let mut stays = self.ancestors.divide(part);
+        for file in &mut self.files {
+            file.share(whole, part);
+            stays.push(true);
+        }
+        let ages = (0..stays.len() as u64).rev();
+        ages.zip(stays).filter_map(|(age, stays)| stays.then_some(age)).collect()
     }
 
     /// Returns the numbers by which this process knows the files.
     pub fn numbers(&self) -> Range<u64> {
-        self.removed..self.removed + self.files.len() as u64
+        self.first_number - self.ancestors.files().count() as u64..self.first_number + self.files.len() as u64
     }
 
     /// Returns the number of the file in which the entries behind these begin.
     pub fn file_behind(&self, logged: &Vector) -> Option<u64> {
-        Some(self.removed + self.files.iter().rposition(|file| logged.includes(&file.logged))? as u64)
+        Some(self.first_number + self.files.iter().rposition(|file| logged.includes(&file.logged))? as u64)
+    }
+
+    /// Returns the files of the log in which this position lies, and the number of the first one.
+    pub fn files_around(&self, applied: &Vector) -> (&[FileStart], u64) {
+        match self.ancestors.containing(applied) {
+            Some((ancestor, distance)) => (&ancestor.files, self.first_number - distance as u64),
+            None => (&self.files, self.first_number),
+        }
     }
 
     /// Returns true if the files begin early enough for a datastore with these entries.
     pub fn reaches(&self, applied: &Vector) -> bool {
-        self.first_logged().is_some_and(|first| history::includes(applied, first)) && Rule::Archive.holds()
+        let first = self.files_around(applied).0.first().filter(|_| self.has_room);
+        first.is_some_and(|first| history::includes(applied, &first.logged)) && Rule::Archive.holds()
     }
 
     pub fn first_logged(&self) -> Option<&Vector> {
@@ -141,18 +179,41 @@ impl Archive {
         self.files.push(FileStart { logged, bytes: 0, disk_bytes: 0 });
     }
 
-    /// Takes the needless files off the list, and returns how many earlier files stay. Another replica may lack the entries behind
-    /// `lacked`, and no limit counts for those behind `pinned`.
-    pub fn trim(&mut self, floor: &Vector, (lacked, pinned): (&Vector, Option<&Vector>), view: &View) -> usize {
-        let unsaved = match self.saves.restarts_from_save {
+    /// Returns the oldest position to which a restart may take the datastore back.
+    fn unsaved<'a>(&'a self, floor: &'a Vector) -> &'a Vector {
+        match self.saves.restarts_from_save {
             _ if !Rule::Archive.holds() => floor,
             None | Some(true) => &self.saves.before_last,
             Some(false) if self.saves.is_in_progress => &self.saves.before_next,
             Some(false) => self.recent_floors.front().map_or(floor, |(_, floor)| floor),
-        };
+        }
+    }
+
+    /// Returns true if a datastore at `applied` is from before a merge, or may go back there. An AOF may lack its last replay.
+    pub fn needs_ancestors(&self, floor: &Vector, applied: &Vector) -> bool {
+        let mut positions = self.recent_floors.iter().map(|(_, floor)| floor).chain([self.unsaved(floor), applied]);
+        positions.any(|position| self.ancestors.are_needed_at(position)) && Rule::Archive.holds()
+    }
+
+    /// Takes the needless files off the list, and returns how many earlier files stay. Another replica may lack the entries behind
+    /// `lacked`, and no limit counts for those behind `pinned`.
+    pub fn trim(
+        &mut self,
+        (floor, applied): (&Vector, &Vector),
+        (lacked, pinned): (&Vector, Option<&Vector>),
+        view: &View,
+    ) -> usize {
         // The new file needs room, too.
         let Limits { memory, disk, .. } = view.settings.limits;
         let limit = view.share_of(disk.saturating_sub(memory as u64 / 8));
+        self.has_room = disk > 0;
+        // The ancestors are of use only together with all later files.
+        let all_bytes = self.ancestors.files().fold(self.disk_bytes(), |sum, file| sum.saturating_add(file.disk_bytes));
+        if self.needs_ancestors(floor, applied) && all_bytes <= limit && self.files.len() < FILES_MAX {
+            return self.ancestors.files().count() + self.files.len() - 1;
+        }
+        self.ancestors = Ancestors::default();
+        let unsaved = self.unsaved(floor);
         let mut size = 0_u64;
         let mut first = self.files.len() - 1;
         while let Some((file, end)) = first.checked_sub(1).map(|at| (&self.files[at], &self.files[first].logged)) {
@@ -165,8 +226,7 @@ impl Archive {
             }
             first -= 1;
         }
-        self.removed += self.files.drain(..first).count() as u64;
-        self.has_room = disk > 0;
+        self.first_number += self.files.drain(..first).count() as u64;
         self.files.len() - 1
     }
 }

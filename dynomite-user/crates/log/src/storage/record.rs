@@ -22,6 +22,8 @@ use crate::model::marker::Lineage;
 use crate::model::position::{NodeId, Origin, Vector};
 use crate::model::trouble::Trouble;
 use crate::model::version::Version;
+use crate::storage::ancestors::Ancestor;
+use crate::storage::file_start::FileStart;
 use crate::storage::stale::{self, StaleKeys};
 pub use reader::FilePiece;
 pub(crate) use reader::Reader;
@@ -77,6 +79,8 @@ pub(crate) enum Record {
     /// A key is stale until a record says that it is no longer dirty.
     Stale(stale::Saved),
     Skip(Box<Skip>),
+    /// The logs whose files precede those of `Files`.
+    Ancestors(Vec<Ancestor>),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,15 +97,6 @@ pub(crate) struct State {
     pub floor: Vector,
     pub voted: Term,
     pub base: Base,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FileStart {
-    /// The file and the later ones have all entries behind these.
-    pub logged: Vector,
-    /// The size of its records behind the start, or that of their entries in memory if that is greater.
-    pub bytes: u64,
-    pub disk_bytes: u64,
 }
 
 /// The last skip of a complete replica.
@@ -125,6 +120,15 @@ pub struct Segment {
     pub floor: Vector,
     /// Such a file is deleted, unless it is among so many last ones before the new file.
     pub files_kept: usize,
+    /// Files of other shards that precede the new one, the oldest first. A start does not read them.
+    pub inherited: Vec<InheritedFile>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct InheritedFile {
+    pub shard: u64,
+    /// The number of later files of that shard.
+    pub age: u64,
 }
 
 impl Record {
@@ -133,6 +137,7 @@ impl Record {
         match self {
             Record::Parent(_) | Record::Files(_) | Record::Loss(..) => Version::HISTORIES,
             Record::Reduced(_) | Record::Stale(_) | Record::Skip(_) => Version::HISTORIES,
+            Record::Ancestors(_) => Version::SHARD_MERGES,
             _ => Version::OLDEST,
         }
     }
@@ -242,6 +247,7 @@ pub struct Recovered {
     pub(crate) skip: Skip,
     pub(crate) parent: Vector,
     pub(crate) files: Vec<FileStart>,
+    pub(crate) ancestors: Vec<Ancestor>,
     pub(crate) loss: Loss,
     pub(crate) accepted_micros: u64,
     pub(crate) applied: Vector,
@@ -326,6 +332,7 @@ impl Recovered {
         match record {
             Record::Begin => {
                 (self.proposed, self.dirty, self.files, self.stale, self.reduced, self.skip) = Default::default();
+                self.ancestors.clear();
             }
             Record::State(state) => (self.tokens, self.state) = (TokenSet::new(state.ranges.clone()), Some(*state)),
             Record::Entry(entry) => self.entries.push(entry),
@@ -347,6 +354,7 @@ impl Recovered {
             Record::Delivered(id, applied) => _ = self.delivered.insert(id, applied),
             Record::Parent(parent) => self.parent = parent,
             Record::Files(files) => self.files = files,
+            Record::Ancestors(ancestors) => self.ancestors = ancestors,
             Record::Loss(loss, accepted) => (self.loss, self.accepted_micros) = (loss, accepted),
             Record::Closed => {}
         }

@@ -17,6 +17,8 @@ use crate::transport::view::View;
 pub struct Rewind {
     pub log: Log,
     pub walk: Walk,
+    /// `Some`: the files are those of an ancestor, which has ended at this position.
+    pub end: Option<Vector>,
     /// The position after each piece that is in memory, and the size of its entries.
     pieces: VecDeque<(Vector, usize)>,
 }
@@ -24,12 +26,14 @@ pub struct Rewind {
 impl Rewind {
     /// Returns `None` if the files begin after this position.
     pub fn to(applied: &Vector, archive: &Archive) -> Option<Rewind> {
-        let files = archive.files();
+        let (files, first_number) = archive.files_around(applied);
         // The first entries may be concurrent with the last ones of the file before.
         let start = &files[files.iter().rposition(|file| applied.includes(&file.logged))?.saturating_sub(1)].logged;
         let mut log = Log::default();
         log.store.skip_to(start);
-        Some(Rewind { log, walk: Walk::after(start, archive)?, pieces: VecDeque::new() })
+        let file = first_number + files.iter().rposition(|file| start.includes(&file.logged))? as u64;
+        let end = archive.ancestors.containing(applied).map(|(ancestor, _)| ancestor.end.applied.clone());
+        Some(Rewind { log, walk: Walk::in_file(start, file), end, pieces: VecDeque::new() })
     }
 
     fn unapplied<'a>(&'a self, applied: &'a Vector) -> impl Iterator<Item = &'a (Vector, usize)> {
@@ -39,7 +43,7 @@ impl Rewind {
     /// Returns true if the datastore must wait for a further piece. `floor` is that of the real log.
     pub fn needs_piece(&self, applied: &Vector, floor: &Vector, view: &View) -> bool {
         let ahead: usize = self.unapplied(applied).map(|(_, bytes)| bytes).sum();
-        !self.log.logged().includes(floor) && ahead <= view.bytes_max / 4
+        !self.log.logged().includes(self.end.as_ref().unwrap_or(floor)) && ahead <= view.bytes_max / 4
     }
 
     /// Returns the position in the middle of the entries that the datastore lacks.

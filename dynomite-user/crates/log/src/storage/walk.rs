@@ -19,7 +19,12 @@ pub struct Walk {
 impl Walk {
     /// Returns `None` if the files begin after this position.
     pub fn after(position: &Vector, archive: &Archive) -> Option<Walk> {
-        Some(Walk { position: position.clone(), file: archive.file_behind(position)?, reader: Reader::default() })
+        Some(Walk::in_file(position, archive.file_behind(position)?))
+    }
+
+    /// The entries after this position must begin in the file with this number.
+    pub fn in_file(position: &Vector, file: u64) -> Walk {
+        Walk { position: position.clone(), file, reader: Reader::default() }
     }
 
     /// Goes on where an earlier walk has stopped, if that spares a part of the way.

@@ -204,6 +204,15 @@ impl Writer {
             }
         }
         let marker_of = |shard: &Shard| markers.iter().find(|(tokens, _)| tokens.overlaps(shard.tokens()));
+        let cut_by_ancestor = |shard: &Shard| {
+            let replica = shard.replica.as_ref().filter(|replica| replica.is_down())?;
+            let marker = marker_of(shard).map(|(_, marker)| *marker);
+            Some((shard.tokens().id(), replica.ancestor_to_divide_by(marker, !markers.is_empty(), &shard.cx)?))
+        };
+        let next_cut = |writer: &Writer| writer.shards.values().find_map(cut_by_ancestor);
+        while let Some((id, by)) = next_cut(self) {
+            self.divide(id, &by);
+        }
         // A node without files may have keys that it no longer owns.
         self.each(|shard| {
             if shard.replica.is_none() && marker_of(shard).is_some_and(|(_, marker)| !marker.is_empty()) {

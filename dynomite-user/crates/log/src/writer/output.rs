@@ -36,6 +36,8 @@ pub enum FileChange {
     /// Bytes for the end of the current file.
     Append(Chain),
     Begin(Segment),
+    /// The files of all shards must be on the disk before the next change.
+    Sync,
     DeleteAll,
 }
 

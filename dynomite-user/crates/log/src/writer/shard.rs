@@ -148,7 +148,7 @@ impl Shard {
             (cx.random, cx.counts, cx.view.publishes_inherited) = (cx.random.fork(), Counts::default(), false);
         }
         part.router.on_divided(cx);
-        part.replica.iter_mut().for_each(|replica| replica.on_divided(cx));
+        part.replica.iter_mut().for_each(|replica| replica.on_divided(self.tokens(), cx));
         part.reports_at = cx.now;
         part.set_ring(self.cx.ring.clone());
         part

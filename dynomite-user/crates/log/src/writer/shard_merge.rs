@@ -3,6 +3,7 @@
 //!
 //! The replicas of the parts stop at sealed markers, and a new log goes on from one marker for all of them. Nothing records an
 //! attempt: an owner that crashes or aborts starts from the files and the markers that it finds, as after any other stop.
+//! The new log keeps the files of the parts as its ancestors, for a datastore that restarts from an earlier save.
 //!
 //! The nodes that have a link to an owner take part, too, because their messages for a part would divide the shard again.
 
@@ -18,7 +19,9 @@ use super::{FileChange, Writer};
 use crate::context::status::Status;
 use crate::model::position::NodeId;
 use crate::model::version::Version;
-use crate::storage::record::Recovered;
+use crate::replica::Replica;
+use crate::storage::ancestors::Seal;
+use crate::storage::record::{InheritedFile, Recovered};
 use crate::transport::message::{Envelope, Fitness, MergeNotice, MergeStep, Message};
 use crate::writer::shard::Shard;
 
@@ -39,9 +42,10 @@ pub struct ShardMerge {
     failure: Option<&'static str>,
     /// The tokens of the markers that the merged one replaces.
     replaced_markers: Vec<TokenSet>,
-    /// The state that the next log takes over from those of the parts.
-    inherited: Recovered,
-    /// The writer's status just before it has deleted those logs.
+    merged: Seal,
+    /// The first file of the next log, from `MergeStep::Closed` on.
+    next_log: Recovered,
+    /// The writer's status just before it has ended the logs of the parts.
     last_status: Status,
 }
 
@@ -92,7 +96,7 @@ impl ShardMerge {
 
     fn hear(&mut self, from: NodeId, notice: MergeNotice) {
         self.has_lost_peer |= notice.step == MergeStep::Aborted;
-        // No abort brings the deleted logs back, so the other owners may still merge.
+        // No abort resumes the ended logs, so the other owners may still merge.
         if notice.step != MergeStep::Aborted || self.step_of(from) < MergeStep::Closed {
             self.heard.insert(from, notice);
         }
@@ -152,7 +156,8 @@ impl Writer {
             has_lost_peer: false,
             failure: None,
             replaced_markers: Vec::new(),
-            inherited: Recovered::default(),
+            merged: Seal::default(),
+            next_log: Recovered::default(),
             last_status: Status::default(),
         }));
     }
@@ -274,7 +279,7 @@ impl Writer {
         !self.calls.has_divided() && self.parts_of(&merge.tokens).all(is_quiet)
     }
 
-    /// Deletes the logs of the parts if every owner has all their entries in its datastore.
+    /// Ends the logs of the parts if every owner has all their entries in its datastore.
     fn close_if_level(&mut self, merge: &mut ShardMerge) {
         let Some(markers) = self.sealed_markers(&merge.tokens) else { return };
         if self.datastore.reads_markers() {
@@ -301,31 +306,56 @@ impl Writer {
         let whole = self.shards.get_mut(&merge.tokens.id()).expect("the ring does not cut its own shard");
         whole.cx.view.is_merging = true;
         whole.cx.view.needs_new_stream = true;
-        for part in parts {
+        for part in &parts {
             self.cx.counts.add(&part.cx.counts);
             whole.cx.see(part.cx.stamps.last());
             whole.cx.view.clocks = part.cx.clocks.clone();
             for (caller, call) in part.router.held_calls(&part.cx) {
                 whole.submit(caller, call);
             }
-            if let Some(replica) = &part.replica {
-                let history = replica.report(&part.cx).history;
-                merge.inherited.parent.join(&history.parent);
-                merge.inherited.loss = merge.inherited.loss.joined(history.loss);
-                self.out.files.push((part.tokens().id(), FileChange::DeleteAll));
-            }
         }
+        if merge.is_owner {
+            self.replace_files(merge, &parts);
+        }
+    }
+
+    /// Writes the first file of the next log, which inherits the files of the parts, and then deletes their directories.
+    fn replace_files(&mut self, merge: &mut ShardMerge, parts: &[Shard]) {
+        let (mut state, mut inherited) = (Recovered::default(), Vec::new());
+        for Shard { replica, cx, .. } in parts {
+            let Some(replica) = replica else { continue };
+            let history = replica.report(cx).history;
+            state.parent.join(&history.parent);
+            state.loss = state.loss.joined(history.loss);
+            let ancestors = replica.to_ancestors(&merge.merged, cx);
+            let count: usize = ancestors.iter().map(|one| one.files.len()).sum();
+            inherited.extend((0..count as u64).rev().map(|age| InheritedFile { shard: cx.tokens.id(), age }));
+            state.ancestors.extend(ancestors);
+        }
+        // The replica must not run before the next step, so this one only makes the file.
+        let mut cx = self.cx.for_shard(merge.tokens.clone());
+        Replica::open(state, &mut cx);
+        let mut segment = cx.out.segment.take().expect("a replica begins a file when it opens");
+        segment.inherited = inherited;
+        merge.next_log.read(&segment.start).expect("a release reads its own files");
+        let id = merge.tokens.id();
+        self.out.files.extend([(id, FileChange::Begin(segment)), (id, FileChange::Sync)]);
+        self.out.files.extend(parts.iter().map(|part| (part.tokens().id(), FileChange::DeleteAll)));
     }
 
     /// Gives a closed owner a new log. If the parts still have their markers, those divide it.
     fn start_replica(&mut self, merge: &ShardMerge) {
         self.each(|shard| {
             if merge.is_owner && shard.cx.is_open && shard.replica.is_none() && merge.tokens.includes(shard.tokens()) {
-                shard.open(merge.inherited.clone());
+                shard.open(merge.next_log.clone());
             }
         });
         self.share();
         self.collect_all();
+        let id = merge.tokens.id();
+        if self.cx.is_open && merge.own.step == MergeStep::Closed && !self.shards.contains_key(&id) {
+            self.out.files.push((id, FileChange::DeleteAll));
+        }
     }
 }
 

@@ -5,6 +5,7 @@
 //! | the marker is behind the log | applies the entries again from there |
 //! | lost replies to the effects of other replicas | asks for those keys; keeps its values if all others lack them |
 //! | the marker is one own entry ahead | marks the keys of that unlogged batch as dirty; the datastore has their names |
+//! | the marker is from before a merge of shards | applies the entries of the log's ancestors first |
 //! | no files, and a sealed marker | continues from the marker |
 //! | the marker is missing, open, too old, or older than a copied key | rebuilds the datastore |
 //! | the marker has several decisions that the log has lost | rebuilds the datastore |
@@ -56,7 +57,8 @@ const QUESTIONS: usize = 10;
 
 impl Replica {
     pub fn open(recovered: Recovered, cx: &mut Context) -> Replica {
-        let is_first = *recovered.tokens() != cx.tokens;
+        let whole = recovered.tokens().clone();
+        let is_first = whole != cx.tokens;
         let Recovered { state, entries, proposed, dirty, applied, delivered, mut parent, mut is_damaged, .. } =
             recovered;
         let log = cx.random.u64(..);
@@ -75,9 +77,10 @@ impl Replica {
         let State { origin, voted, base, floor, is_whole, .. } = state.unwrap_or_default();
         let is_own = |key: &Bytes| !is_first || key == FUNCTIONS || cx.is_in_range(key);
         let queue = Queue::recover(dirty.into_iter().filter(|(key, _)| is_own(key)), recovered.stale, cx.now);
+        let archive = Archive::recover(recovered.files, recovered.ancestors, cx.now);
         let mut replica = Replica {
             state: ReplicaState {
-                log: Log { reduced: recovered.reduced, archive: Archive::recover(recovered.files), ..Log::default() },
+                log: Log { reduced: recovered.reduced, archive, ..Log::default() },
                 election: Election::new(origin, voted, base),
                 identity,
                 stream: OwnStream::default(),
@@ -141,14 +144,30 @@ impl Replica {
         if is_new || (is_damaged || !is_complete) && Rule::Incarnation.holds() {
             replica.renew_incarnation(cx);
         }
-        replica.begin_file(is_first, cx);
+        if is_first {
+            replica.begin_part(&whole, cx);
+        } else {
+            replica.begin_file(false, cx);
+        }
         replica
     }
 
     /// Lets a new log begin behind these entries.
     pub fn begin_at(&mut self, floor: &Vector, cx: &mut Context) {
         self.state.log.store.skip_to(floor);
+        self.state.log.archive.forget_files();
         self.begin_file(true, cx);
+    }
+
+    /// Lets a new log go on from the marker of a replica that has stopped in order.
+    pub fn continue_from(&mut self, sealed: &Marker, cx: &mut Context) {
+        self.state.identity.continue_from(sealed);
+        self.skip_to(&sealed.applied, cx);
+        self.state.phase.enter(Stage::Whole);
+        self.state.applied = sealed.applied.clone();
+        self.state.log.archive.on_skip(&sealed.applied);
+        self.state.log.archive.ancestors.continue_from(sealed);
+        self.files.begin_soon();
     }
 
     /// Begins to use the connection. The last marker of this shard is that of `marked`. `has_markers`: any shard has one.
@@ -219,7 +238,9 @@ impl Replica {
         cx.watches.touch_all();
         cx.waiters.touch_all();
         self.streams.add_known(&self.state.applied);
-        let mut marker = self.markers.last().cloned();
+        let keys = sizes.iter().copied().filter_map(integer).fold(0, i64::saturating_add) as u64;
+        let is_newcomer = self.markers.has_only_others();
+        let mut marker = self.translate_marker(keys == 0 && !is_newcomer, cx);
         marker
             .iter_mut()
             .filter(|one| self.state.identity.has_written(one))
@@ -230,10 +251,7 @@ impl Replica {
         }
         let sealed = marker.as_ref().filter(|marker| marker.is_sealed && self.state.may_continue_from(marker));
         if let Some(sealed) = sealed {
-            self.state.identity.continue_from(sealed);
-            self.skip_to(&sealed.applied, cx);
-            self.state.phase.enter(Stage::Whole);
-            self.state.applied = sealed.applied.clone();
+            self.continue_from(sealed, cx);
         }
         // Only the marker names the stream of the previous process. A replica that has lost state needs a new one.
         let author =
@@ -251,8 +269,6 @@ impl Replica {
         let mut saved = self.state.log.floor().clone();
         saved.meet(&self.state.applied);
         self.state.log.archive.on_greeting(info, config, &saved);
-        let keys = sizes.iter().copied().filter_map(integer).fold(0, i64::saturating_add) as u64;
-        let is_newcomer = self.markers.has_only_others();
         self.state.identity.on_survey(marker.as_ref(), keys > 0 && !is_newcomer);
         if keys > 0
             && !cx.settings.has_memcached()

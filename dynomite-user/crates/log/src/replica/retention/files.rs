@@ -1,5 +1,7 @@
 //! Records the state of a replica, and begins its files.
 
+use dynomite_ring::TokenSet;
+
 use crate::context::Context;
 use crate::model::fault::Fault;
 use crate::model::loss::Loss;
@@ -8,7 +10,7 @@ use crate::model::version::Version;
 use crate::replica::Replica;
 use crate::state::ReplicaState;
 use crate::storage::archive::FILES_MAX;
-use crate::storage::record::{Record, Segment, State, header};
+use crate::storage::record::{InheritedFile, Record, Segment, State, header};
 use crate::transport::view::View;
 
 /// So many files hold as much as the memory. Further ones are longer, if `FILES_MAX` needs that to fill the disk's limit.
@@ -25,6 +27,8 @@ pub struct Files {
     is_outdated: bool,
     /// `Store::bytes_appended` at that time.
     appended: Option<usize>,
+    /// `Store::skips` at the last step.
+    skips: u64,
     /// The last `Record::Loss`.
     loss: (Loss, u64),
 }
@@ -32,6 +36,11 @@ pub struct Files {
 impl Files {
     pub fn begin_soon(&mut self) {
         self.is_outdated = true;
+    }
+
+    /// Returns the size of the current file.
+    pub fn disk_bytes(&self) -> usize {
+        self.start_bytes + self.bytes
     }
 
     /// Only a write shows that a disk fails. A replica that gets none would not notice that it shares this fault with the others.
@@ -64,6 +73,14 @@ impl Replica {
             self.files.loss = (self.repair.losses.last, cx.accepted_micros);
             cx.record(&Record::Loss(self.repair.losses.last, cx.accepted_micros));
         }
+        if self.files.skips != self.state.log.skips() {
+            self.files.skips = self.state.log.skips();
+            // A whole replica has a record of its skip instead, and may still need the earlier entries.
+            if !self.state.phase.is_whole() {
+                self.state.log.archive.on_skip(self.state.log.store.floor());
+                self.files.begin_soon();
+            }
+        }
         self.files.bytes += cx.out.records.bytes();
         // A file begins with the dirty and the reduced keys, which must not be most of it.
         let backlog = if self.state.log.reduced.is_active() || self.state.log.archive.files().len() > FILES_PER_MEMORY {
@@ -86,26 +103,34 @@ impl Replica {
         self.begin_file(false, cx);
     }
 
-    /// The first file of a shard has all entries.
+    /// Begins the first file of a part of a shard. The files of the whole precede it, because the datastore's last save needs them.
+    pub fn begin_part(&mut self, whole: &TokenSet, cx: &mut Context) {
+        let ages = self.state.log.archive.divide(whole, &cx.tokens);
+        self.begin_file(true, cx);
+        if let Some(segment) = &mut cx.out.segment {
+            segment.inherited = ages.into_iter().map(|age| InheritedFile { shard: whole.id(), age }).collect();
+        }
+    }
+
+    /// The first file of a shard has all entries of the memory.
     #[cold]
     pub fn begin_file(&mut self, is_first: bool, cx: &mut Context) {
         let (mut floor, appended) = (self.state.log.floor().clone(), self.state.log.bytes_appended());
-        if is_first {
-            self.state.log.archive.forget_files();
-        } else {
+        if !is_first {
             // The log may have taken entries back from files that a start does not read.
             floor.join(&self.files.saved.floor);
         }
         let bytes = self.files.bytes.max(self.files.appended.map_or(0, |before| appended.wrapping_sub(before)));
-        let logged = if is_first { &floor } else { self.state.log.logged() }.clone();
-        self.state.log.archive.begin_file([bytes, self.files.start_bytes + self.files.bytes], logged);
+        let logged = self.state.log.logged().clone();
+        self.state.log.archive.begin_file([bytes, self.files.disk_bytes()], logged.clone());
         let (lacked, pinned) =
             (self.state.log.reduced.extent().map_or(&floor, |extent| &extent.files_from), self.state.pinned_files(cx));
-        let files_kept = self.state.log.archive.trim(&floor, (lacked, pinned.as_ref()), cx);
+        let files_kept = self.state.log.archive.trim((&floor, &self.state.applied), (lacked, pinned.as_ref()), cx);
         let loss = (self.repair.losses.last, cx.accepted_micros);
         self.files = Files {
             saved: state_record(&self.state, floor.clone(), cx),
             appended: Some(appended),
+            skips: self.state.log.skips(),
             loss,
             ..Files::default()
         };
@@ -120,8 +145,10 @@ impl Replica {
             Record::Loss(loss.0, loss.1),
             Record::Skip(Box::new(self.repair.bridge.last_skip.clone())),
         ];
+        let ancestors = self.state.log.archive.ancestors.all();
         let newer = newer
             .into_iter()
+            .chain((!ancestors.is_empty()).then(|| Record::Ancestors(ancestors.to_vec())))
             .chain(self.state.log.reduced.saved().map(Record::Reduced))
             .filter(|record| record.since() <= cx.version);
         let entries = is_first.then(|| self.state.log.beyond(&floor)).into_iter().flatten().cloned().map(Record::Entry);
@@ -130,7 +157,7 @@ impl Replica {
         let mut start = header(cx.version);
         records.chain(self.repair.queue.records()).for_each(|record| record.encode(&mut start));
         self.files.start_bytes = start.len();
-        cx.out.segment = Some(Segment { start, logged: self.state.log.logged().clone(), floor, files_kept });
+        cx.out.segment = Some(Segment { start, logged, floor, files_kept, inherited: Vec::new() });
     }
 
     pub fn close(&mut self, is_synced: bool, cx: &mut Context) {

@@ -78,15 +78,21 @@ impl Replica {
 
     /// Returns a number of last files, once, if they have entries that the datastore with this marker lacks and the memory has dropped.
     pub fn asks_for_older_files(&mut self, marker: Option<&[u8]>, view: &View) -> Option<usize> {
-        let applied = match marker.and_then(Marker::decode) {
+        let ancestors = &self.state.log.archive.ancestors;
+        let mut applied = match marker.and_then(Marker::decode) {
             Some(mut marker) if marker.is_whole && self.state.identity.has_written(&marker) => {
                 self.repair.bridge.correct(&mut marker);
                 marker.applied
             }
+            Some(marker) if marker.is_whole && ancestors.have_written(&marker) => marker.applied,
             // The datastore may have restarted before its first save.
             None if self.state.log.archive.may_restart_from_save() => Vector::default(),
             _ => return None,
         };
+        // The replay of an ancestor must see which deadlines this log extends.
+        if let Some(last) = ancestors.all().last() {
+            applied.join(&last.next.applied);
+        }
         let first =
             self.state.log.archive.files().iter().rposition(|file| history::includes(&applied, &file.logged))?;
         let files = &self.state.log.archive.files()[first..];

@@ -58,6 +58,10 @@ impl Replica {
             retained.meet(&self.state.applied);
         }
         self.state.log.archive.retain_from(&retained, cx);
+        let archive = &self.state.log.archive;
+        if !archive.ancestors.all().is_empty() && !archive.needs_ancestors(&retained, &self.state.applied) {
+            self.files.begin_soon();
+        }
         let has_archive = cx.settings.host.is_none() && cx.version >= Version::HISTORIES;
         let is_large =
             self.state.log.memory() > cx.bytes_max / 2 || has_archive && self.state.log.memory() > RETAINED_BYTES_MAX;

@@ -27,7 +27,7 @@ pub enum MergeStep {
     Quiet,
     /// The datastore has a sealed marker for each part, and one for the merged shard that does not count yet.
     Level,
-    /// The owner has deleted the logs of the parts.
+    /// The owner has ended the logs of the parts.
     Closed,
     /// The owner deletes the markers of the parts, and starts the replica of the merged shard.
     Merged,

@@ -8,6 +8,7 @@ use super::ShardMerge;
 use crate::datastore::batch::Frames;
 use crate::model::effect::Value;
 use crate::model::marker::{Lineage, Marker, Place, tokens_of_field};
+use crate::storage::ancestors::Seal;
 use crate::transport::message::{Fitness, MergeStep};
 use crate::writer::Writer;
 use crate::writer::datastore::Sender;
@@ -33,13 +34,14 @@ impl Writer {
         self.parts_of(tokens).map(marker_of).collect()
     }
 
-    pub(super) fn write_merged_marker(&mut self, merge: &ShardMerge, parts: &[(u64, Marker)]) {
+    pub(super) fn write_merged_marker(&mut self, merge: &mut ShardMerge, parts: &[(u64, Marker)]) {
         let lineage = Lineage { log: self.cx.random.u64(..), copies: 1 };
         let mut merged = Marker { lineage, is_whole: true, is_sealed: true, ..Marker::default() };
         for (_, part) in parts {
             merged.applied.join(&part.applied);
         }
         merged.author = parts.iter().filter_map(|(_, part)| part.author).max_by_key(|one| (one.ahead_until, one.era));
+        merge.merged = Seal::of(&merged);
         let (place, positions) = (Place::of(&merge.tokens), self.cx.names.positions.clone());
         // A datastore that denies HDEL shows that here, while the parts still have their logs.
         let delete: &[&[u8]] = &[b"HDEL", positions.as_bytes(), &place.written];
