@@ -119,7 +119,9 @@ async fn after(release: &Release, api: &Api) -> anyhow::Result<()> {
     loop {
         let (host, members) = layout.survey().await.unwrap_or_default();
         // A new cluster needs no change, and so no token.
-        let operator = read_operator(release).unwrap_or_default();
+        let operator = read_operator(release);
+        let has_token = operator.is_ok();
+        let operator = operator.unwrap_or_default();
         let mut run = Run::new(&host, STATS_PORT, &operator);
         let situation = observe(layout, api, members.clone()).await;
         if let Ok(Situation { pods, .. }) = &situation {
@@ -141,7 +143,7 @@ async fn after(release: &Release, api: &Api) -> anyhow::Result<()> {
                 check_removal(&members, &dropped)?;
                 take_out(&mut run, &members, &dropped).await.map(|()| "The dropped members are removed.".to_owned())
             }
-            Step::Finish => return finish(&mut run, members).await,
+            Step::Finish => return finish(&mut run, members, has_token).await,
         };
         let line = done.unwrap_or_else(|why| format!("Waiting: {why:#}")).lines().next().unwrap_or_default().to_owned();
         ensure!(
@@ -167,13 +169,63 @@ async fn observe(layout: &Layout, api: &Api, members: Vec<MemberRow>) -> anyhow:
     Ok(Situation { sets, pods, members, unready: asked.join_all().await.into_iter().flatten().collect() })
 }
 
-async fn finish(run: &mut Run<'_>, members: Vec<MemberRow>) -> anyhow::Result<()> {
+async fn finish(run: &mut Run<'_>, members: Vec<MemberRow>, has_token: bool) -> anyhow::Result<()> {
     let moves = rebalance::plan(&members).moves;
     if !moves.is_empty() {
         check_memory(&members, &rebalance::steps(&moves))?;
         let members = run.begin().await.map_err(Error::msg)?;
         run.apply(members, |line| say!("{line}")).await.map_err(Error::msg)?;
+    } else if has_token {
+        // An earlier run may have ended between its last move and the merge.
+        run.merge_shards(&members, |line| say!("{line}")).await.map_err(Error::msg)?;
     }
     say!("All pods are current, and the cluster is balanced.");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+    use std::sync::mpsc::channel;
+
+    use dynomite_log::Version;
+
+    use super::*;
+    use crate::admin::api;
+    use crate::admin::status::NodeReport;
+
+    /// Finishes an upgrade of three even racks, whose nodes all give this reply. Returns the result and the requests.
+    fn finish_with(status: &'static str, body: &'static str, has_token: bool) -> (bool, Vec<String>) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (port, (sender, requests)) = (listener.local_addr().unwrap().port(), channel());
+        std::thread::spawn(move || {
+            for stream in listener.incoming().take(3).flatten() {
+                let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+                let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+                sender.send(head[0].clone()).unwrap();
+                write!(&stream, "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+            }
+        });
+        let member = |rack: &str| {
+            let mut report = NodeReport::default();
+            let version = Version::NEWEST.number().into();
+            report.figures.log = Some(api::LogStatus { enabled: true, version, ..api::LogStatus::default() });
+            let (rack, host) = (rack.to_owned(), "127.0.0.1".to_owned());
+            MemberRow { rack, host, tokens: vec![0], report: Some(report), ..MemberRow::default() }
+        };
+        let operator = Operator::default();
+        let mut run = Run::new("127.0.0.1", port, &operator);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let result = runtime.block_on(finish(&mut run, ["r1", "r2", "r3"].map(member).into(), has_token));
+        (result.is_ok(), requests.try_iter().collect())
+    }
+
+    #[test]
+    fn a_run_without_moves_succeeds_only_when_every_member_has_merged_its_shards() {
+        let orders = |count| vec!["POST /v1/merge-shards HTTP/1.0".to_owned(); count];
+        assert_eq!(finish_with("200 OK", r#"{"unmerged":0}"#, true), (true, orders(3)));
+        assert_eq!(finish_with("409 Conflict", r#"{"error":"refused"}"#, true), (false, orders(1)));
+        assert_eq!(finish_with("401 Unauthorized", "", false), (true, orders(0)));
+    }
 }
