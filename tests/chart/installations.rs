@@ -108,6 +108,7 @@ pub fn sync(kubelet: &Arc<Kubelet>) -> Result<()> {
     release.until_healthy(3)?;
     let client = || log_in(*release.endpoints().first().context("an endpoint")?, "hush");
     client()?.query(&["SET", "k", "v"])?;
+    refused(get(*release.endpoints().first().context("an endpoint")?, "/v1/hot-keys"), "admin_token")?;
     let before = release.pod_ids()?;
     begin_sync(&release, "--set auth.users.app=nonsense")?;
     until("the advice for a pod that is down", || {

@@ -44,7 +44,9 @@ pub fn values(kubelet: &Arc<Kubelet>) -> Result<()> {
             release.run(&format!("helm template CHART --set image=a,datastore.resources.limits.memory={memory}"))?;
         ensure!(rendered.contains(&format!("maxmemory {maxmemory}\n")), "{memory} does not give {maxmemory}");
     }
-    let global = release.run("helm template CHART --set image=own.example/a,global.imageRegistry=all.example,global.storageClass=all,storage.className=own")?;
+    let render = "helm template CHART --set image=own.example/a,global.imageRegistry=all.example,global.storageClass=all,storage.className=own";
+    ensure!(!release.run(render)?.contains(r#"ClassName: "all""#), "Argo CD would change the class of existing claims");
+    let global = release.run(&format!("{render} --dry-run=server"))?;
     for text in
         [r#"image: "own.example/a""#, r#"image: "all.example/valkey/"#, r#"ClassName: "all""#, r#"ClassName: "own""#]
     {

@@ -172,9 +172,7 @@ impl Release {
     /// Fails if the node at this host belongs to a cluster that this release's nodes could not be members of. `further`: more
     /// options that must be equal.
     pub async fn check_against(&self, host: &str, further: &[&str]) -> anyhow::Result<()> {
-        let running: Vec<api::Setting> = status::document(host, STATS_PORT, "/v1/config")
-            .await
-            .with_context(|| format!("{host} does not show its options"))?;
+        let running = running_options(host).await?;
         let is_fixed = |name: &str| name == "cluster_name" || FIXED_OPTIONS.contains(&name) || further.contains(&name);
         for own in self.load(&self.any_node()?)?.settings().iter().filter(|own| is_fixed(&own.name)) {
             if let Some(theirs) = running.iter().find(|one| one.option == own.name && one.value != own.shown()) {
@@ -188,6 +186,10 @@ impl Release {
         }
         Ok(())
     }
+}
+
+pub async fn running_options(host: &str) -> anyhow::Result<Vec<api::Setting>> {
+    status::document(host, STATS_PORT, "/v1/config").await.with_context(|| format!("{host} does not show its options"))
 }
 
 fn read(directory: &Path, name: &str) -> anyhow::Result<String> {

@@ -15,8 +15,9 @@ use anyhow::{Context as _, bail, ensure};
 use dynomite_cluster::seeds::list;
 use dynomite_protocol::resp::info_fields;
 
+use super::defaults;
 use super::place::{self, Start};
-use super::release::{Release, best_ring};
+use super::release::{Release, best_ring, running_options};
 use super::waiting::{Standing, Waiting};
 use crate::admin::{IN_CHART, rolling, status};
 use crate::config::Config;
@@ -87,7 +88,8 @@ pub async fn run(mut release: Release) -> anyhow::Result<()> {
         saved_tokens(&seed_file, &node.host).with_context(|| format!("{} cannot be used", seed_file.display()))?;
     super::until_stopped(until_layout_has_members(&mut release, &node)).await?;
     let file = std::path::absolute(CONFIGURATION)?;
-    init::write(&file, &release.configuration(&node)).with_context(|| file.display().to_string())?;
+    let defaults = defaults::lines(&std::path::absolute(defaults::FILE)?, &release.load(&node)?.settings())?;
+    init::write(&file, &(release.configuration(&node) + &defaults)).with_context(|| file.display().to_string())?;
     Err(Command::new(std::env::current_exe()?).arg("-c").arg(file).env(IN_CHART, "1").exec().into())
 }
 
@@ -125,7 +127,7 @@ async fn read_again_later(release: &mut Release) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until the node may start, and returns its seeds.
+/// Waits until the node may start, saves its default options, and returns its seeds.
 async fn find_place(release: &mut Release, node: &PlannedNode) -> anyhow::Result<Vec<PlannedNode>> {
     let config = release.load_with_secrets(node)?;
     let waiting = Waiting::serve(&config.stats_listen).await?;
@@ -152,24 +154,28 @@ async fn attempt(
     waiting.set_standing(if is_empty { Standing::Empty(layout.clone()) } else { Standing::Unknown });
     let answers = layout.ask().await;
     let start = place::choose(layout, own_host, &answers);
+    let mut running = None;
     if let Some((host, _)) = best_ring(&answers, |_| start.is_ok()) {
         release.check_against(host, &[]).await?;
+        running = Some(running_options(host).await?);
     }
-    match start {
-        Ok(Start::Returns(nodes)) => Ok(nodes),
+    let nodes = match start {
+        Ok(Start::Returns(nodes)) => nodes,
         _ if !is_empty => {
             bail!("its datastore has keys, its state volume is empty, and no running member knows the pod")
         }
-        Ok(Start::Founds(nodes)) => Ok(nodes),
+        Ok(Start::Founds(nodes)) => nodes,
         Ok(Start::Joins(host)) => {
             let members = status::survey(host, STATS_PORT, false).await.map_err(anyhow::Error::msg)?;
             if let Some(why) = rolling::obstacle(&members) {
                 bail!("a node joins only a healthy cluster: {why}");
             }
-            place::extended(layout, own_host, &members)
+            place::extended(layout, own_host, &members)?
         }
-        Err(why) => Err(why),
-    }
+        Err(why) => return Err(why),
+    };
+    defaults::save(&std::path::absolute(defaults::FILE)?, running.as_deref())?;
+    Ok(nodes)
 }
 
 fn is_datastore_empty(config: &Config) -> anyhow::Result<bool> {

@@ -70,10 +70,6 @@ read_consistency: {{ ternary "dc_quorum" "dc_one" (eq .Values.workload "store") 
 write_consistency: dc_quorum
 strict_script_keys: true
 legacy_metrics: false
-{{- if not (include "dynomite.hasFirstDefaults" .) }}
-protect_key_names: true
-log_disk_bytes_max: 8gb
-{{- end }}
 {{- if (.Values.clientTls).existingSecret }}
 client_tls: {certificate: /etc/dynomite/client-tls/tls.crt, key: /etc/dynomite/client-tls/tls.key}
 {{- end }}
@@ -85,7 +81,7 @@ memory_bytes_max: {{ include "dynomite.quantity" .Values.resources.limits.memory
 {{- end }}
 {{- end -}}
 
-{{/* Each pod appends its datacenter, rack, tokens and name. */}}
+{{/* Each pod appends its datacenter, rack, tokens and name, and the defaults that depend on the age of its cluster. */}}
 {{- define "dynomite.configuration" -}}
 {{- $fixed := include "dynomite.fixedOptions" . | fromYaml -}}
 {{- range concat (keys $fixed) (list "datacenter" "rack" "tokens" "advertise" "dyn_seeds" "join_after" "replaces" "requirepass" "admin_token" "hints_directory") -}}

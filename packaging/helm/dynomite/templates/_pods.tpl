@@ -61,13 +61,11 @@ dynomite/datastore: |-
   secret: {secretName: {{ include "dynomite.tlsSecret" . | quote }}, defaultMode: 0440}
 {{- end -}}
 
-{{/* Takes the context, and a value `storage`. Chart 0.3.0 ignored the global class, and a claim cannot change its class. */}}
+{{/* Takes the context, and a value `storage`. */}}
 {{- define "dynomite.claim" -}}
-{{- $global := ((first .).Values.global).storageClass -}}
-{{- if and $global (include "dynomite.hasFirstDefaults" (first .)) }}{{ $global = "" }}{{ end -}}
 accessModes: [ReadWriteOnce]
 resources: {requests: {storage: {{ (last .).size }}}}
-{{- with (last .).className | default $global }}
+{{- with (last .).className | default (include "dynomite.globalClass" (first .)) }}
 storageClassName: {{ quote . }}
 {{- end }}
 {{- end -}}
