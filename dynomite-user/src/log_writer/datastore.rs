@@ -5,14 +5,15 @@ use std::time::Duration;
 use dynomite_base::Stat;
 use dynomite_log::Output;
 
-use super::pipe::Pipe;
+use super::pipe::{HANDSHAKE_TIMEOUT_MAX, Pipe};
 use super::{DATASTORE, REOPEN, Thread};
 
 const DATASTORE_REDIAL: Duration = Duration::from_millis(50);
 
 impl Thread {
     pub(super) fn maintain_datastore(&mut self) {
-        let is_stuck = |pipe: &Pipe| !pipe.is_established && self.now.since(pipe.heard_at) > REOPEN;
+        let timeout = |pipe: &Pipe| if pipe.is_connected() { HANDSHAKE_TIMEOUT_MAX } else { REOPEN };
+        let is_stuck = |pipe: &Pipe| !pipe.is_established && self.now.since(pipe.heard_at) > timeout(pipe);
         if self.datastore.as_ref().is_some_and(is_stuck) {
             self.lose_datastore();
         }

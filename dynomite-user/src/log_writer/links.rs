@@ -15,7 +15,7 @@ use mio::{Registry, Token};
 use slab::Slab;
 
 use super::Surroundings;
-use super::pipe::Pipe;
+use super::pipe::{HANDSHAKE_TIMEOUT_MAX, Pipe};
 use crate::net::stream::Stream;
 
 /// `VERSION` follows in one byte.
@@ -45,12 +45,25 @@ struct Link {
     since: Moment,
 }
 
+/// The attempts to get a link to one node.
+struct Dials {
+    next_at: Moment,
+    count: u32,
+    /// It doubles with each handshake that times out. It begins low, because a node without TLS ignores that handshake.
+    handshake_timeout: Duration,
+}
+
+impl Dials {
+    fn new(next_at: Moment) -> Dials {
+        Dials { next_at, count: 0, handshake_timeout: SILENCE_MAX }
+    }
+}
+
 #[derive(Default)]
 pub struct Links {
     links: Slab<Link>,
     by_peer: BTreeMap<NodeId, usize>,
-    /// When a node without a link is dialled next, and how often that was done.
-    dials: BTreeMap<NodeId, (Moment, u32)>,
+    dials: BTreeMap<NodeId, Dials>,
 }
 
 fn preamble(writer: &Writer) -> Vec<u8> {
@@ -93,35 +106,53 @@ impl Links {
         let expected = writer.expected();
         let unused = self.links.iter_mut().filter(|(_, link)| link.peer.is_some_and(|id| !expected.contains(&id)));
         unused.for_each(|(_, link)| link.pipe.heard_at = now);
-        let limit = |link: &Link| if link.pipe.is_established { SILENCE_MAX } else { CONNECT_TIMEOUT };
-        let silent = self.links.iter().filter(|(_, link)| now.since(link.pipe.heard_at) > limit(link));
-        for index in silent.map(|(index, _)| index).collect::<Vec<_>>() {
-            // This process may have been stopped itself.
-            if !self.on_event(index, false, writer, now) {
-                if self.links.get(index).is_some_and(|link| link.peer.is_some()) {
-                    tracing::info!("a link of the log is closed: the other node has been silent for {SILENCE_MAX:?}");
-                }
-                self.close(index, writer);
-            }
-        }
+        self.close_silent(writer, now);
         let is_needed = |id: &NodeId| {
             !self.by_peer.contains_key(id) && self.links.iter().all(|(_, link)| link.dialled != Some(*id))
         };
         for id in writer.wanted_links().into_iter().filter(is_needed).collect::<Vec<_>>() {
             let first = if id < writer.id() && writer.is_replica(id) { now + SECOND_DIAL } else { now };
-            let (at, attempts) = self.dials.entry(id).or_insert((first, 0));
-            if *at <= now
-                && let Some((stream, greeting)) = surroundings.dial_node(id, *attempts)
+            let dials = self.dials.entry(id).or_insert(Dials::new(first));
+            if dials.next_at <= now
+                && let Some((stream, greeting)) = surroundings.dial_node(id, dials.count)
             {
-                (*at, *attempts) = (now + REDIAL, *attempts + 1);
+                dials.next_at = now + REDIAL;
+                dials.count += 1;
                 self.add(stream, Some(id), greeting, registry, now);
             }
         }
     }
 
-    /// Reads a link. Returns true if bytes have come.
-    pub fn on_event(&mut self, index: usize, is_closed: bool, writer: &mut Writer, now: Moment) -> bool {
-        let Some(link) = self.links.get_mut(index) else { return false };
+    fn is_silent(&self, link: &Link, now: Moment) -> bool {
+        let timeout = match link.dialled.and_then(|id| self.dials.get(&id)) {
+            _ if link.peer.is_some() => SILENCE_MAX,
+            _ if !link.pipe.is_connected() => CONNECT_TIMEOUT,
+            Some(dials) => dials.handshake_timeout,
+            None => HANDSHAKE_TIMEOUT_MAX,
+        };
+        now.since(link.pipe.heard_at) > timeout
+    }
+
+    fn close_silent(&mut self, writer: &mut Writer, now: Moment) {
+        let silent = self.links.iter().filter(|(_, link)| self.is_silent(link, now));
+        for index in silent.map(|(index, _)| index).collect::<Vec<_>>() {
+            // This process may have been stopped itself.
+            self.on_event(index, false, writer, now);
+            let Some(link) = self.links.get(index).filter(|link| self.is_silent(link, now)) else { continue };
+            if link.peer.is_some() {
+                tracing::info!("a link of the log is closed: the other node has been silent for {SILENCE_MAX:?}");
+            } else if link.pipe.is_connected()
+                && let Some(dials) = link.dialled.and_then(|id| self.dials.get_mut(&id))
+            {
+                dials.handshake_timeout = (2 * dials.handshake_timeout).min(HANDSHAKE_TIMEOUT_MAX);
+            }
+            self.close(index, writer);
+        }
+    }
+
+    /// Reads a link.
+    pub fn on_event(&mut self, index: usize, is_closed: bool, writer: &mut Writer, now: Moment) {
+        let Some(link) = self.links.get_mut(index) else { return };
         let (has_bytes, read) = link.pipe.read(is_closed, now);
         if let Err(error) = self.receive(index, has_bytes, writer, now).and(read) {
             tracing::debug!("a link of the log is closed: {error}");
@@ -132,7 +163,6 @@ impl Links {
             }
             self.close(index, writer);
         }
-        has_bytes
     }
 
     fn receive(&mut self, index: usize, has_bytes: bool, writer: &mut Writer, now: Moment) -> io::Result<()> {
@@ -171,7 +201,7 @@ impl Links {
         }
         if let Some(other) = self.by_peer.get(&id).copied() {
             // If both nodes have dialled at once, both keep the link of the one with the smaller id.
-            if !is_dialled_by_first && now.since(self.links[other].since) < CONNECT_TIMEOUT {
+            if !is_dialled_by_first && self.links[index].since < self.links[other].since + CONNECT_TIMEOUT {
                 return Err(io::Error::other("the nodes have a link already"));
             }
             self.close(other, writer);
@@ -235,3 +265,6 @@ impl Links {
         !failed.is_empty()
     }
 }
+
+#[cfg(test)]
+mod tests;

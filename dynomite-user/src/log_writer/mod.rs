@@ -186,7 +186,7 @@ impl Thread {
                 WAKER | ALARM => {}
                 DATASTORE => self.read_datastore(is_closed),
                 LISTING => self.read_listing(),
-                Token(token) => _ = self.links.on_event(token - FIRST_TOKEN, is_closed, &mut self.writer, self.now),
+                Token(token) => self.links.on_event(token - FIRST_TOKEN, is_closed, &mut self.writer, self.now),
             }
         }
         if has_more {

@@ -2,6 +2,7 @@
 
 use std::io::{self, IoSlice, Read as _, Write};
 use std::ops::Range;
+use std::time::Duration;
 
 use dynomite_base::{Moment, Stat, Stats};
 use dynomite_log::Chain;
@@ -9,6 +10,8 @@ use mio::{Interest, Registry, Token};
 
 use crate::net::stream::Stream;
 
+/// A process on a starved host may need so long for its part of a handshake. A new attempt would only add to its load.
+pub const HANDSHAKE_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 /// A read has at least so much room.
 const READ_BYTES: usize = 32 << 10;
 /// One wake-up reads no more than this from one connection.
@@ -71,6 +74,11 @@ impl Pipe {
         &self.stream
     }
 
+    /// Returns true if the other host has accepted the connection, even if its process has not answered yet.
+    pub fn is_connected(&self) -> bool {
+        self.is_established || self.stream.peer_ip().is_some()
+    }
+
     /// Returns the bytes that were read and not consumed.
     #[inline]
     pub fn inbox(&self) -> &[u8] {
@@ -79,10 +87,10 @@ impl Pipe {
 
     /// Continues to connect, and reads. Returns true if bytes have come, and an error for the end of the connection.
     pub fn read(&mut self, is_closed: bool, now: Moment) -> (bool, io::Result<()>) {
-        let before = self.unused.len();
+        let (before, was_established) = (self.unused.len(), self.is_established);
         let result = self.fill(is_closed);
         let count = self.unused.len() - before;
-        if count > 0 {
+        if count > 0 || self.is_established != was_established {
             self.heard_at = now;
             self.traffic[0] += count as u64;
         }
