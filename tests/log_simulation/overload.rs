@@ -1,8 +1,10 @@
 //! Healthy clusters with more load than they can take. Overload excuses no error and no election.
 
+use dynomite_log::rules::Rule;
+use dynomite_ring::ConsistencyLevel;
 use dynomite_tests::resp::{request, words};
 
-use crate::histories::{status, values};
+use crate::histories::{status, values, with_and_without};
 use crate::shards::replies;
 use crate::votes::at_quorum;
 use crate::world::{Slowness, World};
@@ -124,4 +126,105 @@ fn transactions_and_scripts_stay_in_their_pipeline() {
         // A quorum round takes several milliseconds.
         assert!(millis < COUNT, "{millis} ms for {}", step.escape_ascii());
     }
+}
+
+#[test]
+fn writers_that_lack_a_processor_serve_a_pipeline_without_an_election() {
+    const COUNT: u64 = 3000;
+    let (mut world, leader, [follower, _]) = at_quorum();
+    let term = status(&world, leader).term;
+    world.send(follower, follower, &words("INCR n").repeat(COUNT as usize));
+    for _ in 0..20_000 {
+        for node in world.nodes.iter_mut().filter(|node| node.paused_until <= world.now) {
+            node.paused_until = world.now + 1 + world.random.u64(..450);
+        }
+        world.step();
+    }
+    assert!(replies(&mut world, follower) == counting(COUNT, |count| format!(":{count}\r\n")));
+    assert_eq!(status(&world, leader).term, term);
+}
+
+/// The leader stalls twice for half a second, while its followers or its datastore are late. Returns true if it still leads.
+fn survives_stalls(is_datastore_late: bool) -> bool {
+    let (mut world, leader, followers) = at_quorum();
+    let start = world.now;
+    if is_datastore_late {
+        world.nodes[leader].datastore_paused_until = u64::MAX;
+    }
+    world.send(leader, leader, &words("INCR n"));
+    world.run(10);
+    world.nodes[leader].paused_until = start + 600;
+    world.run(110);
+    if !is_datastore_late {
+        for follower in followers {
+            world.nodes[follower].paused_until = u64::MAX;
+        }
+    }
+    world.run(480);
+    world.nodes[leader].paused_until = start + 1100;
+    world.run(800);
+    let still_leads = world.leader() == Some(leader);
+    // Real silence still ends the lead.
+    world.run(1000);
+    assert_ne!(world.leader(), Some(leader));
+    still_leads
+}
+
+#[test]
+fn the_stalls_of_a_leader_are_not_the_silence_of_others() {
+    for is_datastore_late in [true, false] {
+        let results = with_and_without(Rule::Stall, || survives_stalls(is_datastore_late));
+        assert_eq!(results, [true, false], "{is_datastore_late}");
+    }
+}
+
+/// The leader's memcached takes two seconds to send a reply. Returns true if the leader stays.
+fn survives_long_reply() -> bool {
+    let mut world = World::new(fastrand::Rng::with_seed(1), &[3]);
+    world.use_memcached(ConsistencyLevel::DcQuorum);
+    world.run(4000);
+    let (leader, value) = (world.leader().unwrap(), "v".repeat(20_000));
+    let term = status(&world, leader).term;
+    world.send(leader, 0, format!("set k 0 0 20000\r\n{value}\r\n").as_bytes());
+    world.run(200);
+    world.send(leader, 0, b"get k\r\n");
+    let mut unsent = Vec::new();
+    world.nodes[leader].datastore_paused_until = u64::MAX;
+    for _ in 0..2900 {
+        unsent.extend(world.run_memcached(leader, false));
+        let node = &mut world.nodes[leader];
+        node.from_datastore.extend(unsent.drain(..unsent.len().min(10)));
+        node.has_partial_reply = !unsent.is_empty();
+        world.step();
+    }
+    assert!(replies(&mut world, 0) == format!("STORED\r\nVALUE k 0 20000\r\n{value}\r\nEND\r\n"));
+    status(&world, leader).term == term
+}
+
+#[test]
+fn a_memcached_that_sends_a_long_reply_is_not_silent() {
+    assert_eq!(with_and_without(Rule::Progress, survives_long_reply), [true, false]);
+}
+
+/// The leader's datastore takes over a second for a value that a follower has written. Returns true if the leader stays.
+fn survives_large_value() -> bool {
+    let mut world = World::new(fastrand::Rng::with_seed(1), &[3]);
+    world.bytes_max = 256 << 20;
+    world.restart_all(|_| {});
+    world.run(4000);
+    let leader = world.leader().unwrap();
+    let (follower, term) = ((leader + 1) % 3, status(&world, leader).term);
+    world.nodes[leader].slowness.nanos_per_byte = 50;
+    world.send(follower, LIGHT, &request(["SET", "large", &"v".repeat(25_000_000)]));
+    for _ in 0..30 {
+        world.send(follower, LIGHT, &words("SET small v"));
+        world.run(100);
+    }
+    assert_eq!(replies(&mut world, LIGHT), "+OK\r\n".repeat(31));
+    status(&world, leader).term == term
+}
+
+#[test]
+fn a_leader_that_applies_a_large_value_does_not_lag() {
+    assert_eq!(with_and_without(Rule::Progress, survives_large_value), [true, false]);
 }

@@ -85,7 +85,9 @@ pub struct Node {
     selected: usize,
     /// Batches on their way to the datastore, and replies on their way back.
     pub to_datastore: VecDeque<Vec<u8>>,
-    from_datastore: Vec<u8>,
+    pub from_datastore: Vec<u8>,
+    /// A test keeps the end of memcached's reply back.
+    pub has_partial_reply: bool,
     replies_at: u64,
     pub has_news: bool,
     /// By the node at the other end.
@@ -390,7 +392,8 @@ impl World {
             writer.on_datastore_connected();
         } else if !node.from_datastore.is_empty() && node.replies_at <= now && self.random.u8(..3) > 0 {
             let rest = node.from_datastore.split_off(writer.on_datastore(&node.from_datastore));
-            assert!(rest.is_empty() || node.memcached.is_some() && !node.to_datastore.is_empty(), "a reply is unused");
+            let may_be_partial = !node.to_datastore.is_empty() || node.has_partial_reply;
+            assert!(rest.is_empty() || node.memcached.is_some() && may_be_partial, "a reply is unused");
             (node.from_datastore, node.has_news) = (rest, true);
         }
         self.run_listing(at);

@@ -43,6 +43,7 @@ use smallvec::SmallVec;
 use self::datastore::Sender;
 use self::output::move_all;
 use self::shard::Shard;
+use crate::base::rules::Rule;
 use crate::base::sorted_map::SortedMap;
 use crate::context::Context;
 use crate::context::observation::Observation;
@@ -55,6 +56,7 @@ use crate::model::settings::{Limits, Settings};
 use crate::model::version::{Negotiation, Version};
 use crate::replica::Replica;
 use crate::storage::record::FilePiece;
+use crate::transport::peers::REPORT_PERIOD;
 use crate::transport::view::View;
 pub use ending::{EndTimer, EndsLog};
 pub use output::{FileChange, Output};
@@ -113,11 +115,23 @@ impl Writer {
     }
 
     pub fn set_time(&mut self, now: Moment, wall_micros: u64) {
+        let gap = now.since(self.cx.now);
+        if gap > REPORT_PERIOD && Rule::Stall.holds() {
+            self.on_stall(gap);
+        }
         self.cx.view.set_time(now, wall_micros);
         for shard in self.shards.values_mut() {
             if shard.cx.view.set_time(now, wall_micros) {
                 shard.require_review();
             }
+        }
+    }
+
+    /// A writer wakes at least once in a `REPORT_PERIOD`. This one was busy or had no processor for longer.
+    #[cold]
+    fn on_stall(&mut self, gap: Duration) {
+        for replica in self.shards.values_mut().filter_map(|shard| shard.replica.as_mut()) {
+            replica.on_stall(gap);
         }
     }
 

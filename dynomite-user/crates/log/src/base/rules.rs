@@ -103,6 +103,10 @@ pub enum Rule {
     Replay,
     /// Heartbeats overtake the decisions on a slow link.
     Heartbeat,
+    /// The time in which a writer has not run is not the silence of its datastore or its followers.
+    Stall,
+    /// A datastore that sends bytes is not silent, and one that takes a large batch does not lag.
+    Progress,
     /// An effect is merged with the reduced writes of its key.
     Reduction,
     /// The files give back the reduced updates that a late effect would undo.

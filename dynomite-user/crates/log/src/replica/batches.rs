@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dynomite_base::Moment;
 
 use super::redis::calls::complete_calls;
 
@@ -36,6 +37,7 @@ use crate::repair::resync::ResyncCause;
 use crate::state::phase::{Stage, Stop};
 use crate::storage::record::Record;
 use crate::transport::message::Message;
+use crate::transport::peers::REPORT_PERIOD;
 use crate::transport::view::View;
 
 /// After this time without a reply the replica is unable, and a leader hands over. A script may take until its
@@ -190,6 +192,7 @@ impl Replica {
     fn send_flight(&mut self, mut flight: Box<Flight>, cx: &mut Context) {
         let transfer = Duration::from_millis((flight.batch.bytes() / BYTES_A_MILLI) as u64);
         flight.overdue_at = flight.overdue_at.max(cx.now + SILENCE + batch_limit::grace(flight.costly)) + transfer;
+        self.session.transfer_ends_at = self.session.transfer_ends_at.max(cx.now + transfer);
         if self.markers.needs_marker(&self.session, &flight, cx.now) {
             self.send_with_marker(&mut flight, cx);
         } else {
@@ -227,13 +230,7 @@ impl Replica {
                 .receive(inbox)
                 .unwrap_or_else(|| flight.batch.receive_within(cx.settings.limits.replies, inbox)),
         };
-        let has_new_bytes = inbox.len() > flight.unused_bytes;
-        flight.unused_bytes = inbox.len() - used;
         match progress {
-            // A datastore that sends a long reply is not silent.
-            Progress::Incomplete if has_new_bytes && !flight.is_overdue(cx.now) => {
-                flight.overdue_at = flight.overdue_at.max(cx.now + SILENCE);
-            }
             Progress::Incomplete => {}
             Progress::Again => flight.batch.send(&mut cx.out.to_datastore),
             Progress::NeedsTransaction => {
@@ -282,6 +279,21 @@ impl Replica {
             }
         }
         used
+    }
+
+    /// The datastore is not silent while it sends bytes, even if they answer the batch of another shard.
+    pub fn on_datastore_heard(&mut self, now: Moment) {
+        if let Some(flight) = self.session.flight_mut() {
+            flight.overdue_at = flight.overdue_at.max(now + SILENCE);
+        }
+    }
+
+    /// The writer has not run for so long, so the datastore may have waited for the batch, or for room for its replies.
+    pub fn on_stall(&mut self, gap: Duration) {
+        self.state.election.on_stall(gap);
+        if let Some(flight) = self.session.flight_mut() {
+            flight.overdue_at = flight.overdue_at + gap.saturating_sub(REPORT_PERIOD);
+        }
     }
 
     pub fn on_datastore_lost(&mut self, cx: &mut Context) {

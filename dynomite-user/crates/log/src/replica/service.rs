@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Replica;
 use super::apply::flush::Listing;
+use crate::base::rules::Rule;
 use crate::context::status::{Inflow, PeerLag, Status};
 use crate::model::entry::Entry;
 use crate::model::fault::Fault;
@@ -104,6 +105,9 @@ impl Replica {
 
     /// Returns true if calls that follow a write of their client would get on faster at another replica.
     pub fn lags(&self, view: &View) -> bool {
+        if view.now < self.session.transfer_ends_at && Rule::Progress.holds() {
+            return false;
+        }
         // A flush in steps takes as long at each replica, and so would a script.
         let runs_script = self.session.flight().is_some_and(|flight| flight.scripts.is_some());
         // The leader's own decisions count as applied only with the next batch, but its datastore has them.

@@ -10,6 +10,7 @@ use dynomite_ring::TokenSet;
 use super::shard::Shard;
 use super::{Output, Writer};
 use crate::base::chain::Chain;
+use crate::base::rules::Rule;
 use crate::datastore::batch::Frames;
 use crate::datastore::memcached::Driver;
 use crate::datastore::redis::recorder::Recorder;
@@ -35,6 +36,8 @@ pub struct Datastore {
     is_connected: bool,
     awaited: VecDeque<Sender>,
     answered: u64,
+    /// The bytes of an incomplete reply, which the caller passes again.
+    unused_bytes: usize,
 }
 
 impl Datastore {
@@ -58,6 +61,18 @@ impl Datastore {
 impl Writer {
     pub fn on_datastore_connected(&mut self) {
         self.datastore.is_connected = true;
+    }
+
+    /// Handles bytes from the datastore. Returns how many it has used; the caller passes the others again.
+    pub fn on_datastore(&mut self, inbox: &[u8]) -> usize {
+        if inbox.len() > self.datastore.unused_bytes && Rule::Progress.holds() {
+            for replica in self.shards.values_mut().filter_map(|shard| shard.replica.as_mut()) {
+                replica.on_datastore_heard(self.cx.now);
+            }
+        }
+        let used = self.receive_replies(inbox);
+        self.datastore.unused_bytes = inbox.len() - used;
+        used
     }
 
     pub fn on_datastore_lost(&mut self) {

@@ -13,8 +13,9 @@ impl Writer {
         }
     }
 
-    /// Handles bytes from the datastore. Returns how many it has used; the caller passes the others again.
-    pub fn on_datastore(&mut self, inbox: &[u8]) -> usize {
+    /// Passes bytes from the datastore on, through the driver if there is one. Returns how many it has used.
+    #[inline]
+    pub(super) fn receive_replies(&mut self, inbox: &[u8]) -> usize {
         let Some(driver) = self.memcached.as_mut().filter(|_| !self.out.closes_datastore && !inbox.is_empty()) else {
             return self.on_batch_replies(inbox);
         };

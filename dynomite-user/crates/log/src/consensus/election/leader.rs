@@ -1,5 +1,7 @@
 //! The leader: it proposes decisions, and counts their confirmations.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use dynomite_base::Moment;
 use smallvec::SmallVec;
@@ -195,6 +197,16 @@ impl Election {
     /// Returns true if the leader has committed the decisions of all earlier terms, and is not about to hand over.
     pub fn is_established(&self, store: &Store) -> bool {
         matches!(&self.role, Role::Leader(own) if self.committed(store) >= own.opening && !own.succession.has_begun())
+    }
+
+    /// The leader has asked no follower for so long, so that time is not their silence. After a whole lease they may have
+    /// elected another leader.
+    pub fn on_stall(&mut self, gap: Duration) {
+        if let Role::Leader(own) = &mut self.role
+            && gap < LEASE
+        {
+            own.has_majority_at = own.has_majority_at + gap.saturating_sub(REPORT_PERIOD);
+        }
     }
 
     /// Returns a round that begins after this moment.

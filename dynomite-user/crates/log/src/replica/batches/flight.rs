@@ -80,8 +80,6 @@ pub struct Flight {
     /// `View::on_disk` at that time.
     pub on_disk: Duration,
     pub overdue_at: Moment,
-    /// The bytes of an incomplete reply, which the caller passes again.
-    pub unused_bytes: usize,
 }
 
 impl Flight {

@@ -34,6 +34,8 @@ pub struct Session {
     write_error: Option<Bytes>,
     /// The last flight, which the next batch uses again.
     spare: Option<Box<Flight>>,
+    /// Until this time the size of a batch explains why the datastore lacks entries.
+    pub transfer_ends_at: Moment,
 }
 
 impl Session {
