@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use dynomite_protocol::resp::commands::COMMANDS;
 use dynomite_protocol::resp::facts;
-use dynomite_protocol::{Command, Kind, Protocol, Request, Routing, Stateful};
+use dynomite_protocol::{Command, Flags, Kind, Protocol, Request, Routing, Stateful};
 
 use crate::datastore::memcached;
 use crate::model::effect::forms::{self, Form};
@@ -27,9 +27,10 @@ pub fn is_costly(request: &Request<'_>) -> bool {
 }
 
 fn is_costly_command(command: &Command) -> bool {
-    // Redis does not call these fast, but their usual cost follows from the size of the request.
-    let is_overwrite = matches!(command.name, "set" | "setex" | "psetex" | "mset" | "del" | "restore");
-    !is_overwrite && command.name != "exec" && facts::flags(command).all(|flag| flag != "fast")
+    // Redis does not call SET or DEL fast, but their usual cost follows from the size of the request.
+    !command.has(Flags::OVERWRITES)
+        && command.routing != Routing::Stateful(Stateful::Exec)
+        && facts::flags(command).all(|flag| flag != "fast")
 }
 
 /// Returns true if the reply or the effect of a request depends on what its keys hold.

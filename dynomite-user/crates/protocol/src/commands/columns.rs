@@ -37,6 +37,10 @@ bitflags::bitflags! {
         const LEARNED = 1 << 16;
         /// The second argument is a cursor into the elements of the key, which only one replica can continue.
         const SCANS_ELEMENTS = 1 << 17;
+        /// The command replaces or deletes whole keys, so nothing of their earlier values stays.
+        const OVERWRITES = 1 << 18;
+        /// The write returns a stored value, and its effect does not depend on that value.
+        const RETURNS_VALUE = 1 << 19;
     }
 }
 

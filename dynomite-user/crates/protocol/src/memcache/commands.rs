@@ -128,8 +128,12 @@ pub static ROWS: [MemcacheCommand; COUNT] = [
     MemcacheCommand::new(GETS, "gets", Form::Get, (1, MANY), Read, Values)
         .routed(Routing::OwnRack)
         .tally(CommandFamily::Get),
-    MemcacheCommand::new(GAT, "gat", Form::GetAndTouch, (1, MANY), Write, Values).tally(CommandFamily::Get),
-    MemcacheCommand::new(GATS, "gats", Form::GetAndTouch, (1, MANY), Write, Values).tally(CommandFamily::Get),
+    MemcacheCommand::new(GAT, "gat", Form::GetAndTouch, (1, MANY), Write, Values)
+        .with(Flags::RETURNS_VALUE)
+        .tally(CommandFamily::Get),
+    MemcacheCommand::new(GATS, "gats", Form::GetAndTouch, (1, MANY), Write, Values)
+        .with(Flags::RETURNS_VALUE)
+        .tally(CommandFamily::Get),
     MemcacheCommand::new(SET, "set", Form::Store, (4, 5), Write, Line).c_peer(4).tally(CommandFamily::Set),
     MemcacheCommand::new(ADD, "add", Form::Store, (4, 5), Write, Line).c_peer(4).tally(CommandFamily::Set).led(),
     MemcacheCommand::new(REPLACE, "replace", Form::Store, (4, 5), Write, Line)
@@ -161,7 +165,9 @@ pub static ROWS: [MemcacheCommand; COUNT] = [
         .routed(Routing::OwnRack)
         .tally(CommandFamily::Get),
     // An `mg` that changes the item: touch, vivify, recache.
-    MemcacheCommand::new(MG_WRITE, "mg", Form::Meta, (1, MANY), Write, Meta).tally(CommandFamily::Get),
+    MemcacheCommand::new(MG_WRITE, "mg", Form::Meta, (1, MANY), Write, Meta)
+        .with(Flags::RETURNS_VALUE)
+        .tally(CommandFamily::Get),
     MemcacheCommand::new(MS, "ms", Form::MetaStore, (1, MANY), Write, Meta).tally(CommandFamily::Set).led(),
     MemcacheCommand::new(MD, "md", Form::Meta, (1, MANY), Write, Meta).tally(CommandFamily::Del),
     MemcacheCommand::new(MA, "ma", Form::Meta, (1, MANY), Write, Meta).tally(CommandFamily::IncrDecr).led(),

@@ -89,19 +89,25 @@ pub(super) const ROWS: &[Command] = &[
     write("decr", 2, ONE).c(1, 1).fast().tally(CommandFamily::IncrDecr).answered_by_leader().with(Flags::INTEGER),
     write("decrby", 3, ONE).c(2, 2).fast().answered_by_leader().with(Flags::INTEGER),
     read("get", 2, ONE).c(1, 1).fast().tally(CommandFamily::Get),
-    write("getdel", 2, ONE).fast().led(Replay::RemoveValue),
-    write("getex", -2, ONE).fast().ttl(Ttl::Option { from: 2 }),
+    write("getdel", 2, ONE).fast().led(Replay::RemoveValue).with(Flags::OVERWRITES).with(Flags::RETURNS_VALUE),
+    write("getex", -2, ONE).fast().ttl(Ttl::Option { from: 2 }).with(Flags::RETURNS_VALUE),
     read("getrange", 4, ONE).c(3, 3).fast(),
-    write("getset", 3, ONE).c(2, 2).fast().answered_by_leader(),
+    write("getset", 3, ONE).c(2, 2).fast().answered_by_leader().with(Flags::OVERWRITES).with(Flags::RETURNS_VALUE),
     write("incr", 2, ONE).c(1, 1).fast().tally(CommandFamily::IncrDecr).answered_by_leader().with(Flags::INTEGER),
     write("incrby", 3, ONE).c(2, 2).fast().answered_by_leader().with(Flags::INTEGER),
     write("incrbyfloat", 3, ONE).c(2, 2).fast().answered_by_leader(),
     read("lcs", -3, TWO).shape(Shape::ByOption(ByOption::Idx)),
     read("mget", -2, ALL).across(Across::Array).c(1, ANY).tally(CommandFamily::Mget),
-    write("mset", -3, PAIRED).across(Across::Ok).c(2, ANY).with(Flags::SAYS_OK),
+    write("mset", -3, PAIRED).with(Flags::OVERWRITES).across(Across::Ok).c(2, ANY).with(Flags::SAYS_OK),
     write("msetnx", -3, PAIRED).led(Replay::Unconditional("MSET", OK)),
-    write("psetex", 4, ONE).c(3, 3).fast().ttl(Ttl::BeforeValue { unit: 1 }).with(Flags::SAYS_OK),
+    write("psetex", 4, ONE)
+        .with(Flags::OVERWRITES)
+        .c(3, 3)
+        .fast()
+        .ttl(Ttl::BeforeValue { unit: 1 })
+        .with(Flags::SAYS_OK),
     write("set", -3, ONE)
+        .with(Flags::OVERWRITES)
         .with(Flags::OPTIONS)
         .c(1, ANY)
         .fast()
@@ -109,6 +115,7 @@ pub(super) const ROWS: &[Command] = &[
         .led(Replay::Set)
         .ttl(Ttl::Option { from: 3 }),
     write("setex", 4, ONE)
+        .with(Flags::OVERWRITES)
         .c(3, 3)
         .fast()
         .tally(CommandFamily::Set)
@@ -295,7 +302,7 @@ pub(super) const ROWS: &[Command] = &[
     refused("pfselftest", 1, NO_DEBUG),
     // Keys of any type
     write("copy", -3, TWO).needs(Needs::OneDatabase).led(Replay::Copy),
-    write("del", -2, ALL).across(Across::Sum).c(1, ANY).fast().tally(CommandFamily::Del),
+    write("del", -2, ALL).with(Flags::OVERWRITES).across(Across::Sum).c(1, ANY).fast().tally(CommandFamily::Del),
     read("dump", 2, ONE).routing(OWN_RACK).c(1, 1).fast(),
     read("exists", -2, ALL).across(Across::Sum).c(1, ANY).fast(),
     write("expire", -3, ONE).c(2, 2).fast().ttl(Ttl::Alone { unit: 1000 }),
@@ -317,7 +324,7 @@ pub(super) const ROWS: &[Command] = &[
     local("randomkey", 1),
     write("rename", 3, TWO),
     write("renamenx", 3, TWO).led(Replay::Unconditional("RENAME", OK)),
-    write("restore", -4, ONE).c(3, 3).fast().ttl(Ttl::BeforeDump).with(Flags::DANGEROUS),
+    write("restore", -4, ONE).with(Flags::OVERWRITES).c(3, 3).fast().ttl(Ttl::BeforeDump).with(Flags::DANGEROUS),
     read("scan", -2, NONE).routing(EVERY_OWNER).across(Across::Cursor).c(1, ANY).tally(CommandFamily::Scan),
     read("sort", -2, Keys::FirstAndStore { options: 2 }).needs(Needs::OneOwner).c(1, ANY).tally(CommandFamily::Sort),
     write("sort store", -2, Keys::FirstAndStore { options: 2 })
@@ -329,7 +336,7 @@ pub(super) const ROWS: &[Command] = &[
     read("touch", -2, ALL).across(Across::Sum).fast(),
     read("ttl", 2, ONE).c(1, 1).fast().with(Flags::SECONDS),
     read("type", 2, ONE).c(1, 1).fast(),
-    write("unlink", -2, ALL).across(Across::Sum).fast().tally(CommandFamily::Del),
+    write("unlink", -2, ALL).with(Flags::OVERWRITES).across(Across::Sum).fast().tally(CommandFamily::Del),
     local("wait", 3).routing(BLOCKING),
     local("waitaof", 4).routing(BLOCKING),
     // Scripts and functions

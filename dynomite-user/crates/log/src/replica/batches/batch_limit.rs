@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
-/// The aims for the time of a batch, and for the size of its replies.
+/// The aim for the time of a batch.
 const TIME: Duration = Duration::from_millis(200);
-const REPLY_BYTES: usize = 8 << 20;
+/// The aim for the size of the replies to a batch, and to the requests that one client has in progress.
+pub const REPLY_BYTES: usize = 8 << 20;
 /// Smaller batches would not help a datastore that is slow for another reason than its calls.
 const CALLS_MIN: usize = 4;
 /// A batch may have so many calls, or `GROWTH` times those of the last one. The cost of a sudden load is unknown.
@@ -32,11 +33,16 @@ impl Default for BatchLimit {
     }
 }
 
+/// Returns how many replies fit into `REPLY_BYTES`, if so many have had this size together.
+#[inline]
+pub fn limit_by_size(count: usize, reply_bytes: usize) -> usize {
+    count.saturating_mul(REPLY_BYTES) / reply_bytes.max(1)
+}
+
 /// Returns the limit that follows a batch with so many calls or requests.
 fn next_limit(count: usize, took: Duration, reply_bytes: usize) -> usize {
     let by_time = count.saturating_mul(TIME.as_micros() as usize) / (took.as_micros() as usize).max(1);
-    let by_size = count.saturating_mul(REPLY_BYTES) / reply_bytes.max(1);
-    by_time.min(by_size).clamp(CALLS_MIN, FIRST_CALLS.max(GROWTH * count))
+    by_time.min(limit_by_size(count, reply_bytes)).clamp(CALLS_MIN, FIRST_CALLS.max(GROWTH * count))
 }
 
 /// Returns how much longer than usual a datastore may be silent with so many costly requests.

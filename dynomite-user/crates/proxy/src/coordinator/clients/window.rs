@@ -6,14 +6,12 @@
 use std::time::Duration;
 
 use dynomite_base::Moment;
-use dynomite_log::is_costly;
-use dynomite_protocol::{Kind, Request, Routing};
+use dynomite_log::{REPLY_BYTES, is_costly, limit_by_size};
+use dynomite_protocol::{Flags, Kind, Request, Routing};
 
 /// Both limits begin here, and grow at most by this factor in a step.
 const FIRST_REQUESTS: usize = 64;
 const GROWTH: usize = 8;
-/// The aim for the replies to the requests in progress.
-const REPLY_BYTES: usize = 8 << 20;
 /// The costly requests of a round aim at this part of the time limit.
 const TIMEOUT_DIVISOR: u32 = 16;
 const COSTLY_MIN: usize = 8;
@@ -48,10 +46,10 @@ impl Default for Window {
     }
 }
 
-/// Returns true for a request whose reply may be long each time that it is repeated.
+/// Returns true for a request whose reply may be long.
 fn returns_data(request: &Request<'_>) -> bool {
     let command = request.command;
-    command.kind == Kind::Read || command.runs_script() || matches!(command.name, "getex" | "gat" | "gats" | "mg")
+    command.kind == Kind::Read || command.runs_script() || command.has(Flags::RETURNS_VALUE)
 }
 
 impl Window {
@@ -95,7 +93,7 @@ impl Window {
     }
 
     fn follow_replies(&mut self) {
-        let by_size = self.replies.saturating_mul(REPLY_BYTES) / self.bytes.max(1);
+        let by_size = limit_by_size(self.replies, self.bytes);
         self.requests_max = by_size.clamp(1, self.requests_max.max(GROWTH * self.replies));
         self.replies = 0;
         self.bytes = 0;

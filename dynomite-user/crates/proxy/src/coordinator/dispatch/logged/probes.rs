@@ -7,7 +7,7 @@ use dynomite_base::Moment;
 use dynomite_log::call::{Level, Replies};
 use dynomite_log::{Frames, Value};
 use dynomite_protocol::resp::encode::{self, Version};
-use dynomite_protocol::{Key, Kind, Request, split};
+use dynomite_protocol::{Flags, Key, Kind, Request, split};
 
 use crate::coordinator::clients::own_writes::{Action, KeyVersion};
 use crate::coordinator::run::in_flight::Ticket;
@@ -66,11 +66,6 @@ fn take_versions(replies: &mut Replies, keys: usize) -> Option<Vec<KeyVersion>> 
     if has_versions { versions.into_iter().collect() } else { None }
 }
 
-/// Returns true if the key's earlier value does not matter after the request has changed it.
-fn overwrites(request: &Request<'_>) -> bool {
-    matches!(request.command.name, "set" | "setex" | "psetex" | "getset" | "mset" | "del" | "unlink" | "getdel")
-}
-
 impl Coordinator {
     /// Sends a write with probes if its client needs them. Returns false if the request takes the usual way.
     pub(super) fn log_with_probes(
@@ -97,7 +92,7 @@ impl Coordinator {
         }
         let (id, is_resp3) = (state.session.id(), state.session.version() == Version::Resp3);
         let purpose = match tracking.is_no_loop {
-            true => Purpose::NoLoop { were_cached, overwrites: overwrites(request) },
+            true => Purpose::NoLoop { were_cached, overwrites: command.has(Flags::OVERWRITES) },
             false => Purpose::Script { position: state.reply_queue.end() - 1 },
         };
         let probe = probe(&keys);
