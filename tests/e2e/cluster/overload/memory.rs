@@ -201,3 +201,52 @@ fn a_pipeline_may_read_more_than_the_budget() {
 fn long_reads_of_several_clients_take_turns_in_the_log() {
     check_long_reads(Shape::log(1, 3, 1), 8, 4);
 }
+
+#[test]
+fn a_transaction_that_returns_more_than_the_budget_is_replicated_without_its_values() {
+    const COUNT: usize = BUDGET_MEGABYTES + 20;
+    let Some(cluster) = Cluster::start(limited(Shape::log(1, 3, 1))) else { return };
+    let leader = &cluster.members[cluster.until_led()].node;
+    let (mut client, value) = (leader.client(), "v".repeat(VALUE_BYTES));
+    for key in ["large", "deleted", "replaced", "swapped", "kept"] {
+        assert_eq!(client.call(["SET", key, &value]), Value::ok());
+    }
+    let before = peak_megabytes(leader);
+    for (line, last) in [
+        ("GETEX large EX 1000", ["GETDEL deleted", "SET kept new NX GET"]),
+        ("GET large", ["GETSET replaced new", "SET swapped new GET"]),
+    ] {
+        assert_eq!(client.ask("MULTI"), Value::ok());
+        for line in [line; COUNT].into_iter().chain(last) {
+            assert_eq!(client.ask(line).text(), "QUEUED");
+        }
+        let replies = client.ask("EXEC");
+        assert!(replies.elements()[COUNT..].iter().all(|reply| reply.text().ends_with("longer than reply_bytes_max")));
+    }
+    assert!(peak_megabytes(leader) - before < BUDGET_MEGABYTES);
+    cluster.until_equal();
+    for mut datastore in cluster.datastores() {
+        let lengths = ["deleted", "replaced", "swapped", "kept"].map(|key| datastore.call(["STRLEN", key]));
+        assert_eq!(lengths, [0, 3, 3, VALUE_BYTES as i64].map(Value::Integer));
+        assert_ne!(datastore.ask("TTL large"), Value::Integer(-1));
+    }
+}
+
+#[test]
+fn a_gat_that_returns_more_than_the_budget_is_replicated_without_its_values() {
+    let Some(cluster) = Cluster::start(limited(Shape::memcached_log(1, 3, 1))) else { return };
+    let leader = &cluster.members[cluster.until_led()].node;
+    let mut client = leader.client();
+    client.send(format!("set k 0 0 {VALUE_BYTES}\r\n{}\r\n", "v".repeat(VALUE_BYTES)).as_bytes());
+    assert_eq!(client.line(), "STORED");
+    let before = peak_megabytes(leader);
+    client.send(format!("gat 1000 missing{}\r\n", " k".repeat(BUDGET_MEGABYTES + 20)).as_bytes());
+    assert_eq!(client.line(), "SERVER_ERROR Dynomite: The replies in progress are longer than reply_bytes_max");
+    assert!(peak_megabytes(leader) - before < BUDGET_MEGABYTES);
+    for mut datastore in cluster.datastores() {
+        until("the item has a deadline", || {
+            let reply = datastore.memcache("mg k t");
+            reply.starts_with("HD t") && reply != "HD t-1\r\n"
+        });
+    }
+}

@@ -39,7 +39,7 @@ use self::stages::{Staged, Stages};
 use self::texts::{Texts, is_eval};
 use crate::base::chain::Chain;
 use crate::model::settings::Names;
-pub use long_replies::{has_dropped_reply, room_for_reply};
+pub use long_replies::{DROPPED_REPLY, room_for_reply};
 
 /// Passes each request to `act`, up to the first invalid one. The first byte tells the protocols apart.
 #[inline]
@@ -95,8 +95,8 @@ pub struct Batch {
     requests: Vec<Range<usize>>,
     /// The first command of each request that is a transaction.
     transactions: Vec<usize>,
-    /// The commands that run the scripts of clients.
-    client_scripts: Vec<usize>,
+    /// The commands of clients whose replies no effect needs, although their requests write.
+    droppable: Vec<usize>,
     /// The first command of the marker. Without the marker nothing is executed.
     marker: usize,
     refusals: BTreeMap<usize, Vec<u8>>,
@@ -172,6 +172,7 @@ impl Batch {
         Batch {
             commands: std::mem::take(&mut self.commands),
             requests: reuse(&mut self.requests),
+            droppable: reuse(&mut self.droppable),
             sets: self.sets.reuse(),
             ..Batch::new(databases)
         }
@@ -276,8 +277,9 @@ impl Batch {
         self.transactions.push(first);
     }
 
-    pub fn note_script(&mut self, command: usize) {
-        self.client_scripts.push(command);
+    /// An error may replace a long reply to the last command.
+    pub fn allow_dropping(&mut self) {
+        self.droppable.push(self.count - 1);
     }
 
     pub fn set_opening(&mut self, words: &[&[u8]]) {

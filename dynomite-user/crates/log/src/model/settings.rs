@@ -17,7 +17,7 @@ pub struct Limits {
     pub memory: usize,
     /// The limit of the files while they keep further entries for another replica.
     pub disk: u64,
-    /// Beyond this size of a batch's replies, errors replace the long replies to reads and scripts.
+    /// Beyond this size of a batch's replies, errors replace the long ones that no effect needs.
     pub replies: usize,
 }
 

@@ -1,5 +1,5 @@
 //! Bounds the memory for the replies of one batch, whose size no request shows. Beyond the limit the batch takes them one by
-//! one, and replaces long ones by an error. It keeps those of writes, because their effects depend on them.
+//! one, and replaces long ones by an error. It keeps those on which effects depend.
 
 use std::collections::VecDeque;
 
@@ -13,17 +13,12 @@ use super::{Batch, Frames, Progress};
 
 /// Shorter replies are always kept, so that other clients do not fail with the one that asks for too much.
 const SHORT_BYTES: usize = 16 << 10;
-const TOO_LONG: &[u8] = b"-ERR Dynomite: The replies in progress are longer than reply_bytes_max\r\n";
+/// This reply stands for a dropped one, also with memcached.
+pub const DROPPED_REPLY: &[u8] = b"-ERR Dynomite: The replies in progress are longer than reply_bytes_max\r\n";
 
 /// Returns the greatest size of a reply that follows so many kept bytes.
 pub fn room_for_reply(limit: usize, kept: usize) -> usize {
     limit.saturating_sub(kept).max(SHORT_BYTES)
-}
-
-/// Returns true if an error has replaced one of these replies for lack of room.
-pub fn has_dropped_reply(replies: &[u8]) -> bool {
-    let text = TOO_LONG[b"-ERR".len()..].trim_ascii_end();
-    Frames(replies).any(|reply| reply.trim_ascii_end().ends_with(text))
 }
 
 #[derive(Clone, Default)]
@@ -46,7 +41,7 @@ impl LongReplies {
             match self.scanner.scan(rest) {
                 Scanned::Reply { len, .. } => {
                     let is_dropped = std::mem::take(&mut self.is_dropping) || len > room;
-                    self.kept.extend_from_slice(if is_dropped { TOO_LONG } else { &rest[..len] });
+                    self.kept.extend_from_slice(if is_dropped { DROPPED_REPLY } else { &rest[..len] });
                     self.awaited.pop_front();
                     used += len;
                 }
@@ -100,11 +95,12 @@ impl Batch {
         let rows: Vec<_> = Frames(&self.commands).map(|command| Arguments::of(command).next().and_then(find)).collect();
         let mut may_drop = vec![false; self.count];
         for request in &self.requests {
-            // The reads around a write belong to its effects. Those of a script are in its records.
+            // The reads around a write belong to its effects.
             let has_write = rows[request.clone()].iter().any(|row| row.is_none_or(|row| row.kind == Kind::Write));
-            for at in request.clone() {
-                may_drop[at] = !has_write || self.client_scripts.contains(&at);
-            }
+            may_drop[request.clone()].fill(!has_write);
+        }
+        for at in &self.droppable {
+            may_drop[*at] = true;
         }
         let sent = self.sent().map(|(at, _)| at).filter(|at| at.is_none_or(|at| !self.sets.is_joined(at)));
         let mut long = LongReplies {
@@ -161,9 +157,9 @@ mod tests {
         let reads = [("GET a", 60_000), ("GET b", 900_000), ("GET c", 60_000), ("GET d", 5), ("DBSIZE", 0)];
         for is_transaction in [false, true] {
             let (lengths, most) = lengths(&reads, is_transaction);
-            assert_eq!(lengths, [60_010, TOO_LONG.len(), TOO_LONG.len(), 11, 4]);
+            assert_eq!(lengths, [60_010, DROPPED_REPLY.len(), DROPPED_REPLY.len(), 11, 4]);
             assert!(most < LIMIT, "{most}");
         }
-        assert_eq!(lengths(&[("LPOP a", 200_000), ("GET b", 20_000)], true).0, [200_011, TOO_LONG.len()]);
+        assert_eq!(lengths(&[("LPOP a", 200_000), ("GET b", 20_000)], true).0, [200_011, DROPPED_REPLY.len()]);
     }
 }

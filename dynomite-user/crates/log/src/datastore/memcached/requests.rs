@@ -13,6 +13,7 @@ use dynomite_protocol::memcache::{Words, pairing, rewrite};
 use dynomite_protocol::{Database, Expect, Kind as Access, Request};
 
 use super::item::{Item, OWN_KEYS, deadline_of, flag_in, seconds_of};
+use crate::datastore::batch::DROPPED_REPLY;
 use crate::model::effect::{Effect, FUNCTIONS, Head, Kind, Value, write_deadline, write_flush};
 
 const OWN_KEY: &[u8] = b"CLIENT_ERROR Dynomite: keys that begin with dyn_o_mite:log: belong to the replication log\r\n";
@@ -40,6 +41,8 @@ pub struct Sent {
     change: Change,
     /// The command, if it is an `mg` whose reply lacks the key that the client has asked for.
     without_key: Option<Vec<u8>>,
+    /// The request, if it is `gat` or `gats`. Its keys all count as found if its reply is dropped.
+    gat: Option<Bytes>,
 }
 
 /// The change that a request makes if it succeeds.
@@ -175,12 +178,13 @@ impl Sent {
             Cow::Borrowed(_) => None,
         };
         without_key.iter().for_each(|changed| out[start..].copy_from_slice(changed));
-        Ok(Sent { expect, key, verb, change, without_key })
+        let gat = (form == Form::GetAndTouch).then(|| frames.slice_ref(request.frame));
+        Ok(Sent { expect, key, verb, change, without_key, gat })
     }
 
-    /// Returns true if no effect depends on the reply.
-    pub fn only_reads(&self) -> bool {
-        matches!(self.change, Change::Nothing)
+    /// Returns true if the effects are known without the reply.
+    pub fn may_drop_reply(&self) -> bool {
+        matches!(self.change, Change::Nothing) || self.gat.is_some()
     }
 
     pub fn is_arithmetic(&self) -> bool {
@@ -221,7 +225,12 @@ impl Sent {
                 Sequel::Nothing
             }
             (Change::Touch(deadline), _) => {
-                for key in deadline.iter().flat_map(|_| touched_keys(self.expect, key, reply)) {
+                let keys = match &self.gat {
+                    _ if deadline.is_none() => Vec::new(),
+                    Some(request) if reply == DROPPED_REPLY => Words::of(request).skip(2).collect(),
+                    _ => touched_keys(self.expect, key, reply),
+                };
+                for key in keys {
                     match deadline.flatten() {
                         Some(deadline) if deadline <= now => write_deletion(key, effects),
                         end => write_deadline(Head::of(Kind::Deadline), key, end.map_or(-1, u64::cast_signed), effects),

@@ -13,7 +13,7 @@ use crate::base::coverage::Branch;
 use crate::base::stopwatch::Lap;
 use crate::context::observation::Observation;
 use crate::context::{Context, Event};
-use crate::datastore::batch::{Batch, has_dropped_reply, reuse};
+use crate::datastore::batch::{Batch, DROPPED_REPLY, Frames, reuse};
 use crate::model::call::{Failure, Replies};
 use crate::model::entry::Term;
 use crate::model::marker::Marker;
@@ -119,7 +119,9 @@ impl Flight {
     pub fn return_displaced_reads(&mut self, answers: &mut Vec<Replies>, cx: &mut Context) {
         let mut bytes_before = 0;
         for (running, replies) in std::mem::take(&mut self.jobs).into_iter().zip(std::mem::take(answers)) {
-            let lacks_reply = running.is_awaited && !running.has_writes() && has_dropped_reply(&replies.frames);
+            let lacks_reply = running.is_awaited
+                && !running.has_writes()
+                && Frames(&replies.frames).any(|reply| reply == DROPPED_REPLY);
             let follows_long_replies = bytes_before >= cx.settings.limits.replies / 8;
             bytes_before += replies.frames.len();
             if lacks_reply && running.job.call.may_be_unshared() {

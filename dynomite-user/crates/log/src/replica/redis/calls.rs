@@ -168,12 +168,7 @@ impl Executor {
                     }
                 }
                 Ok((request, _)) if request.command.runs_script() => {
-                    let at = flight.batch.count();
-                    let planned = self.plan_script(queue, request, (&call, &scripts), flight, cx);
-                    if let Planned::Script { is_resp3, .. } = planned {
-                        flight.batch.note_script(at + usize::from(is_resp3));
-                    }
-                    planned
+                    self.plan_script(queue, request, (&call, &scripts), flight, cx)
                 }
                 Ok((request, _)) => self.plan_request(request, &call, flight, cx),
             };
@@ -212,6 +207,7 @@ impl Executor {
                 let mut step = Vec::new();
                 cursor.write_request(request, &mut step);
                 flight.batch.push(&step);
+                flight.batch.allow_dropping();
                 return Planned::Scan(cursor);
             }
         }

@@ -1,11 +1,11 @@
 //! Surrounds a client's command with the reads that its form asks for, and turns their replies into its effects.
 
 use dynomite_protocol::resp::replay;
-use dynomite_protocol::{Database, Keys, Request};
+use dynomite_protocol::{Database, Flags, Keys, Request};
 use smallvec::SmallVec;
 
 use crate::context::Context;
-use crate::datastore::batch::{Batch, Frames};
+use crate::datastore::batch::{Batch, DROPPED_REPLY, Frames};
 use crate::datastore::dump::push_dump;
 use crate::datastore::eviction::Eviction;
 use crate::model::call::Call;
@@ -27,11 +27,20 @@ pub struct Observed {
     has_scores: bool,
 }
 
+/// Returns true if the effects of a request need to know at most that it has returned a value, and not which one.
+fn ignores_value(request: &Request<'_>, form: Form) -> bool {
+    matches!(form, Form::Nothing | Form::Set | Form::Fields) || request.command.has(Flags::RETURNS_VALUE)
+}
+
 #[inline]
 pub fn plan_command(request: &Request<'_>, form: Form, call: &Call, batch: &mut Batch, cx: &Context) -> Observed {
     let (is_resp3, view) = (call.is_resp3 && request.command.has_own_types(), &cx.view);
     if form.is_unobserved(request) && !is_resp3 {
         batch.push(request.frame);
+        // A read may share a transaction with writes.
+        if form == Form::Nothing && call.has_writes {
+            batch.allow_dropping();
+        }
         return Observed { form, is_resp3, has_fields: false, has_sources: false, has_scores: false };
     }
     let (key, fields) = (request.key.unwrap_or_default(), fields::observed(form, request));
@@ -67,12 +76,17 @@ pub fn plan_command(request: &Request<'_>, form: Form, call: &Call, batch: &mut 
         let mut append = Vec::new();
         replay::first(request, view.members.datacenter as usize, view.ring.datacenters() as usize, &mut append);
         batch.push(&append);
-    } else if is_resp3 {
-        batch.push_words(&[b"HELLO", b"3"]);
-        batch.push(request.frame);
-        batch.push_words(&[b"HELLO", b"2"]);
     } else {
+        if is_resp3 {
+            batch.push_words(&[b"HELLO", b"3"]);
+        }
         batch.push(request.frame);
+        if ignores_value(request, form) {
+            batch.allow_dropping();
+        }
+        if is_resp3 {
+            batch.push_words(&[b"HELLO", b"2"]);
+        }
     }
     match form.after(request) {
         After::Nothing if form == Form::Changes => request.keys().for_each(|key| push_dump(key, batch)),
@@ -145,7 +159,12 @@ pub fn complete_command<'a>(
     let dump = if let After::Value(_) = after { Value::of(replies.take_one()).text() } else { None };
     // Another shard of this node may have made the change, and the replicas of this one need it all the same.
     let is_done = form == Form::Functions && !cx.is_alone && is_repeated_change(reply);
-    let logged = if is_done { b"+OK\r\n" } else { reply };
+    let logged: &[u8] = match reply {
+        _ if is_done => b"+OK\r\n",
+        // The write has succeeded, and any value stands for the one that it has returned.
+        DROPPED_REPLY => b"$0\r\n\r\n",
+        _ => reply,
+    };
     let execution = Execution { request, form, reply: logged, probes, deadline, dump, numbers, removed };
     let is_unchanged = scores.is_some_and(|before| before == replies.take_one())
         || !cx.watches.is_empty() && unchanged::is_certain(&execution);

@@ -125,6 +125,8 @@ impl Executor {
             batch.push_words(&[b"HELLO", b"3"]);
         }
         batch.push_words(&words);
+        // The effects of a script are in its records.
+        batch.allow_dropping();
         if call.is_resp3 {
             batch.push_words(&[b"HELLO", b"2"]);
         }

@@ -8,14 +8,12 @@ use dynomite_protocol::resp::encode;
 use dynomite_protocol::{Expect, Scanned};
 
 use super::{Awaited, Connection, MarkerLoss, NULL, Round, Slot};
-use crate::datastore::batch::room_for_reply;
+use crate::datastore::batch::{DROPPED_REPLY, room_for_reply};
 use crate::datastore::memcached::item::{self, Fetched, Item, Tokens};
 use crate::datastore::memcached::key_lists::KeyLists;
 use crate::datastore::memcached::positions::POSITIONS;
 use crate::datastore::memcached::requests::{Sent, Sequel, write_deletion};
 use crate::datastore::memcached::server::{SERVER_QUESTIONS, Server};
-
-const TOO_LONG: &[u8] = b"SERVER_ERROR Dynomite: The replies in progress are longer than reply_bytes_max\r\n";
 
 impl Awaited {
     fn expect(&self) -> Expect {
@@ -45,7 +43,7 @@ impl Round {
         let mut used = 0;
         while let Some(awaited) = self.awaited.front() {
             let room = match awaited {
-                Awaited::Request(_, sent) if sent.only_reads() => {
+                Awaited::Request(_, sent) if sent.may_drop_reply() => {
                     room_for_reply(connection.reply_bytes_max, self.reply_bytes)
                 }
                 _ => usize::MAX,
@@ -63,7 +61,7 @@ impl Round {
                 },
             };
             let is_dropped = std::mem::take(&mut self.is_dropping) || len > room;
-            let reply = if is_dropped { TOO_LONG } else { &inbox[used..used + len] };
+            let reply = if is_dropped { DROPPED_REPLY } else { &inbox[used..used + len] };
             used += len;
             match self.awaited.pop_front()? {
                 Awaited::End if reply == b"MN\r\n" => self.plan_next_exchange(connection, (tokens, now), out),
@@ -163,7 +161,11 @@ impl Round {
         }
         self.reply_bytes += reply.len();
         let (replies, effects) = self.call(slot);
-        encode::bulk(&sent.reply(reply), replies);
+        if reply == DROPPED_REPLY {
+            replies.extend_from_slice(reply);
+        } else {
+            encode::bulk(&sent.reply(reply), replies);
+        }
         match sent.write_effects(reply, now, effects) {
             Sequel::Nothing => {}
             Sequel::Replaced => _ = self.changed.remove(&sent.key),
