@@ -111,7 +111,8 @@ fn pipelined_transactions_share_their_quorum_rounds() {
 #[test]
 fn pipelined_messages_follow_their_writes_and_take_no_quorum_round_each() {
     const COUNT: i64 = 1000;
-    for nodes in [1, 2] {
+    let script = request(["EVAL", "return redis.call('INCR', KEYS[1])", "1", "hits"]);
+    for (nodes, write) in [(1, words("INCR hits")), (2, words("INCR hits")), (1, script)] {
         let Some(cluster) = Cluster::start(at_quorum(Shape::log(1, 3, nodes))) else { return };
         let at = cluster.owners("hits")[2];
         let (mut client, mut datastore) = (cluster.client(at), cluster.datastores().swap_remove(at));
@@ -119,8 +120,7 @@ fn pipelined_messages_follow_their_writes_and_take_no_quorum_round_each() {
         for subscriber in &mut subscribers {
             subscriber.ask("SUBSCRIBE news");
         }
-        let pairs =
-            (1..=COUNT).flat_map(|count| [words("INCR hits"), words(&format!("PUBLISH news {count}"))].concat());
+        let pairs = (1..=COUNT).flat_map(|count| [write.clone(), words(&format!("PUBLISH news {count}"))].concat());
         // The blocked client must not keep its last messages back.
         client.send(&pairs.chain(words("BLPOP answer 0")).collect::<Vec<_>>());
         for count in 1..=COUNT {
@@ -135,6 +135,19 @@ fn pipelined_messages_follow_their_writes_and_take_no_quorum_round_each() {
         let batches: i64 =
             batches.split_once("cmdstat_exec:calls=").unwrap().1.split(',').next().unwrap().parse().unwrap();
         assert!(batches < COUNT / 2, "{batches} batches");
+    }
+}
+
+#[test]
+fn the_message_of_a_script_follows_the_pipelined_ones_before_it() {
+    const COUNT: usize = 20;
+    let Some((cluster, follower)) = three_racks(Shape::log(1, 3, 1)) else { return };
+    let (mut client, mut subscriber) = (cluster.client(follower), cluster.client(follower));
+    subscriber.ask("SUBSCRIBE news");
+    let script = request(["EVAL", "return redis.call('PUBLISH', 'news', 'second')", "1", "hits"]);
+    client.send(&[words("INCR hits"), words("PUBLISH news first"), script].concat().repeat(COUNT));
+    for expected in ["first", "second"].repeat(COUNT) {
+        assert_eq!(subscriber.reply().elements()[2].text(), expected);
     }
 }
 

@@ -78,7 +78,7 @@ impl Coordinator {
             self.stats.bump(Stat::client_dropped_requests);
             return Some(Admission::Accepted);
         }
-        if state.waits_for_messages(request) {
+        if state.waits_for_messages(request, &self.control) {
             state.phase.await_replies();
             return Some(Admission::RetryLater);
         }

@@ -3,9 +3,11 @@
 //! They do not enter the log, because a later message that is sent directly would overtake them there.
 
 use dynomite_base::Moment;
+use dynomite_protocol::resp::script_text;
 use dynomite_protocol::resp::transaction::is_message;
-use dynomite_protocol::{Request, Routing, Stateful};
+use dynomite_protocol::{Request, Routing, ScriptUse, Stateful};
 use dynomite_ring::ConsistencyLevel;
+use dynomite_state::Control;
 
 use crate::coordinator::clients::reply_queue::ReplyPosition;
 use crate::coordinator::clients::{ClientState, Requester, client_mut};
@@ -45,14 +47,26 @@ impl ClientState {
 
     /// Returns true if a request must follow the deferred messages: it may publish, block, or change the connection.
     #[inline]
-    pub(crate) fn waits_for_messages(&self, request: &Request<'_>) -> bool {
+    pub(crate) fn waits_for_messages(&self, request: &Request<'_>, control: &Control) -> bool {
         match self.logged.messages {
             GroupState::None => false,
-            GroupState::Open if request.command.routing == Routing::Normal => request.command.runs_script(),
+            GroupState::Open if request.command.routing == Routing::Normal => may_publish(request, control),
             GroupState::Open if is_message(request) => !self.begun.is_idle(),
             GroupState::Open => !matches!(request.command.routing, Routing::Stateful(Stateful::Multi | Stateful::Exec)),
             GroupState::Closed => true,
         }
+    }
+}
+
+/// Returns true for a script, unless its text shows that it publishes nothing.
+fn may_publish(request: &Request<'_>, control: &Control) -> bool {
+    match (request.command.script, request.argument(1)) {
+        (ScriptUse::Text, Some(text)) => script_text::may_publish(text),
+        (ScriptUse::Digest, Some(digest)) => {
+            let text = control.requests.scripts().get(digest);
+            text.is_none_or(|text| script_text::may_publish(&text))
+        }
+        _ => request.command.runs_script(),
     }
 }
 
