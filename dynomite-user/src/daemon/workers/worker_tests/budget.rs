@@ -54,6 +54,24 @@ fn large_requests_start_in_turn_and_a_small_one_passes_them() {
 }
 
 #[test]
+fn a_light_client_does_not_wait_behind_slow_uploads() {
+    let (mut rig, datastore, light) = rig();
+    let (uploaders, upload) = ([rig.client(), rig.client(), rig.client()], set('a', 700_000));
+    // The uploads make progress, so the first one keeps its turn.
+    for part in upload.as_bytes().chunks(40_000).take(10) {
+        for uploader in uploaders {
+            rig.input(uploader, Input::Bytes(part));
+        }
+        rig.pass(400);
+        rig.send(light, &set('b', 15_000));
+        assert_takes(&mut rig, datastore, &set('b', 15_000));
+        rig.send(datastore, "+OK\r\n");
+        assert_eq!(rig.words(light), "+OK");
+    }
+    assert_eq!(rig.stat(Stat::client_memory_waits), 2);
+}
+
+#[test]
 fn requests_that_announce_their_size_in_parts_do_not_block_each_other() {
     let (mut rig, datastore, first) = rig();
     let request = format!("*11\r\n$4\r\nMSET\r\n{}", bulk(20_000).repeat(10));
