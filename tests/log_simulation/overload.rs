@@ -228,3 +228,32 @@ fn survives_large_value() -> bool {
 fn a_leader_that_applies_a_large_value_does_not_lag() {
     assert_eq!(with_and_without(Rule::Progress, survives_large_value), [true, false]);
 }
+
+/// Stops the other nodes for so long in the middle of a pipeline. Returns the errors, and the milliseconds to the last reply.
+fn interrupt_pipeline(millis: u64) -> (usize, u64) {
+    const COUNT: usize = 5000;
+    let (mut world, leader, [follower, other]) = at_quorum();
+    world.send(follower, follower, &words("INCR n").repeat(COUNT));
+    let mut received = String::new();
+    while received.lines().count() < 1000 {
+        world.step();
+        received += &replies(&mut world, follower);
+    }
+    let start = world.now;
+    for at in [leader, other] {
+        world.nodes[at].paused_until = start + millis;
+    }
+    while received.lines().count() < COUNT && world.now < start + 20_000 {
+        world.run(100);
+        received += &replies(&mut world, follower);
+    }
+    (received.lines().filter(|line| line.starts_with('-')).count(), world.now - start)
+}
+
+#[test]
+fn one_late_call_does_not_fail_the_rest_of_its_pipeline() {
+    let (errors, _) = interrupt_pipeline(TIMEOUT_MILLIS + 500);
+    assert!((1..=512).contains(&errors), "{errors} errors");
+    let (errors, millis) = interrupt_pipeline(60_000);
+    assert!(errors > 3000 && millis < 2 * TIMEOUT_MILLIS + 500, "{errors} errors in {millis} ms");
+}

@@ -36,6 +36,8 @@ pub(crate) struct Run {
     pub started: Moment,
     /// Its time limit counts from here. A wait behind successful calls of its own client does not count.
     pub timed_from: Moment,
+    /// It has waited behind a call of its client that has succeeded.
+    pub follows_success: bool,
     /// No request may join it.
     pub is_closed: bool,
     /// A request may add an element for which another client waits.
@@ -200,8 +202,10 @@ impl Lanes {
                 queue.remove();
                 continue;
             };
-            // After a failure the next call gets no new time, so that an outage fails a whole pipeline within one timeout.
-            next.timed_from = if outcome.is_ok() { now } else { next.timed_from.max(run.timed_from) };
+            // One late call does not fail a pipeline that is making progress. An outage fails it within two timeouts.
+            let gets_new_time = outcome.is_ok() || run.follows_success;
+            next.timed_from = if gets_new_time { now } else { next.timed_from.max(run.timed_from) };
+            next.follows_success = outcome.is_ok();
             self.due.push(run.lane);
         }
         Some(group)
