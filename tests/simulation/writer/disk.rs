@@ -46,6 +46,7 @@ impl Disk {
                 current.into_iter().for_each(|file| file.extend(records.slices().flatten()));
             }
             FileChange::Begin(segment) => shards.entry(shard).or_default().push(segment.start),
+            FileChange::Sync => {}
             FileChange::DeleteAll => _ = shards.remove(&shard),
         }
     }
