@@ -88,13 +88,16 @@ impl Pipe {
     /// Continues to connect, and reads. Returns true if bytes have come, and an error for the end of the connection.
     pub fn read(&mut self, is_closed: bool, now: Moment) -> (bool, io::Result<()>) {
         let (before, was_established) = (self.unused.len(), self.is_established);
+        let ciphertext_before = self.stream.ciphertext_received();
         let result = self.fill(is_closed);
         let count = self.unused.len() - before;
-        if count > 0 || self.is_established != was_established {
+        // On a slow link one TLS record takes so long that its sender would seem to be silent.
+        let has_bytes = count > 0 || was_established && self.stream.ciphertext_received() != ciphertext_before;
+        if has_bytes || self.is_established != was_established {
             self.heard_at = now;
             self.traffic[0] += count as u64;
         }
-        (count > 0, result)
+        (has_bytes, result)
     }
 
     fn fill(&mut self, is_closed: bool) -> io::Result<()> {

@@ -88,6 +88,11 @@ impl Stream {
         self.tls().is_some_and(TlsStream::has_received)
     }
 
+    /// Returns the bytes that TLS has received. They include an incomplete record, which no read returns.
+    pub fn ciphertext_received(&self) -> u64 {
+        self.tls().map_or(0, TlsStream::ciphertext_received)
+    }
+
     /// Returns true if a read would report something although the socket is empty.
     pub fn has_more(&self) -> bool {
         match self {

@@ -22,8 +22,8 @@ use rustls::{ClientConnection, Connection, ServerConfig, ServerConnection};
 pub struct TlsStream {
     pub socket: TcpStream,
     state: TlsState,
-    /// The other end has sent something in TLS.
-    has_received: bool,
+    /// The bytes that the other end has sent in TLS.
+    ciphertext_received: u64,
     /// The other end will send nothing more.
     has_ended: bool,
     /// An error that is reported by the next read, after the data before it.
@@ -70,7 +70,7 @@ fn take_decrypted(connection: &mut Connection, buffer: &mut [u8]) -> io::Result<
 
 impl TlsStream {
     fn new(socket: TcpStream, state: TlsState) -> TlsStream {
-        TlsStream { socket, state, has_received: false, has_ended: false, failure: None }
+        TlsStream { socket, state, ciphertext_received: 0, has_ended: false, failure: None }
     }
 
     /// An accepted connection that must use TLS.
@@ -103,7 +103,11 @@ impl TlsStream {
 
     /// Returns true if the other end has sent something in TLS.
     pub fn has_received(&self) -> bool {
-        self.has_received
+        self.ciphertext_received > 0
+    }
+
+    pub fn ciphertext_received(&self) -> u64 {
+        self.ciphertext_received
     }
 
     /// Returns true if a read would report something although the socket is empty.
@@ -181,10 +185,10 @@ impl TlsStream {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
                 Err(error) => return Err(error),
             };
-            if !self.has_received && count > 0 && room[0] != HANDSHAKE {
+            if self.ciphertext_received == 0 && count > 0 && room[0] != HANDSHAKE {
                 return Err(io::Error::new(ErrorKind::InvalidData, NotEncrypted));
             }
-            self.has_received |= count > 0;
+            self.ciphertext_received += count as u64;
             let (mut received, mut done) = (&room[..count], 0);
             loop {
                 // If there were no bytes, this records the end of the connection.

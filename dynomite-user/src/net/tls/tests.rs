@@ -69,6 +69,18 @@ fn pair(configs: &Configs) -> (TlsStream, TlsStream) {
 }
 
 #[test]
+fn a_part_of_a_record_counts_as_received_although_no_read_returns_it() {
+    let (mut from, mut to) = pair(&Configs::new());
+    let before = to.ciphertext_received();
+    // The head of a record of 16 KB, and the first of its bytes.
+    from.socket.write_all(&[23, 3, 3, 0x40, 0, 7]).expect("room");
+    until(|| {
+        assert_eq!(to.read(&mut [0; 4096]).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
+        to.ciphertext_received() == before + 6
+    });
+}
+
+#[test]
 fn all_bytes_arrive_in_order_and_a_short_read_has_taken_all() {
     let (mut from, mut to) = pair(&Configs::new());
     let sent: Vec<u8> = (0..3_000_000_usize).map(|at| (at * 31 + at / 251) as u8).collect();
