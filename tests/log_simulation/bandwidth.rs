@@ -1,9 +1,12 @@
 //! Large values and bursts on links of 10 Mbit/s cause no election, and their bytes are sent once.
 
+use std::ops::RangeInclusive;
+
 use dynomite_log::rules::Rule;
 use dynomite_tests::resp::request;
 
 use crate::histories::{status, values, with_and_without};
+use crate::outages::{self, LARGE_DISK, count_keys, cut};
 use crate::shards::{ask, replies};
 use crate::world::World;
 
@@ -129,4 +132,48 @@ fn a_datacenter_that_catches_up_on_a_slow_link_shows_that_at_each_replica() {
             assert!(status.counts.entries_fetched > before[at - 1], "{at}");
         }
     }
+}
+
+/// Returns two datacenters just after a cut, during which the second one has written ten values of 100 KB.
+fn after_outage(bandwidth: u64, bytes_max: usize) -> World {
+    let mut world = outages::start(&[3, 3], LARGE_DISK);
+    world.bytes_max = bytes_max;
+    world.restart_all(|_| {});
+    world.run(4000);
+    cut(&mut world, 3);
+    for key in 0..10 {
+        world.send(3, 3, &request(["SET", &key.to_string(), &"x".repeat(100_000)]));
+        world.run(500);
+        assert_eq!(replies(&mut world, 3), "+OK\r\n");
+    }
+    for node in &mut world.nodes {
+        node.bandwidth = Some(bandwidth);
+        node.has_fast_local_links = true;
+    }
+    world.cuts.clear();
+    world
+}
+
+/// Returns how many values have crossed the distance when all replicas have them, or after a minute.
+fn values_sent(mut world: World) -> u64 {
+    let limit = world.now + 60_000;
+    while (0..3).any(|at| count_keys(&mut world, at) < 10) && world.now < limit {
+        world.run(500);
+    }
+    world.nodes[3..].iter().map(|node| node.sent_afar).sum::<u64>() / 100_000
+}
+
+/// Each replica may fetch the first and the last value itself, while none reports that it catches up.
+const VALUES_SENT: RangeInclusive<u64> = 10..=14;
+
+#[test]
+fn the_entries_of_an_outage_cross_a_very_slow_link_once() {
+    // The link has a megabit a second, or a third of that if three connections share it. The smaller memory needs the files.
+    for (bandwidth, bytes_max) in [(125_000, 256 << 10), (40_000, 64 << 20)] {
+        let sent = values_sent(after_outage(bandwidth, bytes_max));
+        assert!(VALUES_SENT.contains(&sent), "{sent} values at {bandwidth} bytes a second");
+    }
+    let [right, wrong] = with_and_without(Rule::SlowPiece, || values_sent(after_outage(40_000, 256 << 10)));
+    assert!(VALUES_SENT.contains(&right) && wrong > right, "{right} and {wrong}");
+    assert!(wrong < 20, "a repeated request has doubled the later replies, too: {wrong} values");
 }

@@ -162,6 +162,9 @@ impl World {
                 continue;
             }
             node.sent = (node.sent.0 + 1, node.sent.1 + bytes.len() as u64);
+            if !is_local && bytes.len() > 10_000 {
+                node.sent_afar += bytes.len() as u64;
+            }
             if (node.bandwidth.is_none() || is_local && node.has_fast_local_links) && end.unsent() == 0 {
                 self.deliver(at, to, bytes);
             } else {

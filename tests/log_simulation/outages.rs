@@ -59,7 +59,7 @@ pub fn read(world: &mut World, line: &str) -> String {
     world.nodes[0].datastore.ask(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), millis).join(" ")
 }
 
-fn count_keys(world: &mut World, at: usize) -> i64 {
+pub fn count_keys(world: &mut World, at: usize) -> i64 {
     let millis = world.wall_millis(at);
     dynomite_log::Value::of(&world.nodes[at].datastore.execute(&words("DBSIZE"), millis)).integer().unwrap()
 }

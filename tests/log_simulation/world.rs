@@ -99,6 +99,8 @@ pub struct Node {
     pub has_fast_local_links: bool,
     /// The messages and bytes that it has sent, and the time of its writer if that is measured.
     pub sent: (u64, u64),
+    /// The bytes of the long messages that it has sent to other datacenters.
+    pub sent_afar: u64,
     pub busy: Option<Duration>,
 }
 

@@ -17,7 +17,7 @@
 //! 1. Each node divides the shards that the new ring cuts, between any two batches (`writer/partition.rs`).
 //! 2. New owners and holders find each other through the reports (`shard.rs`), and the new owners copy the keys.
 //! 3. The leader makes a new owner a voter, and removes the holder when no owner copies any more.
-//! 4. The holder deletes its keys when the owners have its entries and complete datastores (`replica/retirement.rs`).
+//! 4. The holder deletes its keys when the owners have its entries and complete datastores (`replica/lifecycle/retirement.rs`).
 
 mod calls;
 pub mod census;

@@ -35,6 +35,8 @@ pub enum Branch {
     SilentSource,
     /// A candidate in a unanimous election does not know every holder.
     UnknownHolder,
+    /// A whole replica asks for its stale keys although an earlier one is being rebuilt from another datacenter.
+    RebuildingForerunner,
 }
 
 /// The rare events at the writers of one thread.

@@ -101,6 +101,8 @@ pub enum Rule {
     Archive,
     /// A key that is written again after a restart of its datastore lives until its extension.
     Replay,
+    /// A link has a backlog while one message or piece takes long to arrive.
+    SlowPiece,
     /// Heartbeats overtake the decisions on a slow link.
     Heartbeat,
     /// The time in which a writer has not run is not the silence of its datastore or its followers.

@@ -20,7 +20,7 @@ use crate::model::version::Version;
 use crate::state::ReplicaState;
 use crate::storage::stale::Staleness;
 use crate::transport::feed::Feed;
-use crate::transport::message::{Image, Message};
+use crate::transport::message::{Content, Image, Message};
 use crate::transport::peers::HEARD_FOR;
 use crate::transport::portion::Portion;
 use crate::transport::pull::{ANSWER_TIMEOUT, Pending, Pull};
@@ -172,7 +172,9 @@ impl Repair {
         }
         self.fetcher.asks_at = cx.now + SEARCH_PERIOD;
         let rate = (cx.settings.keys_per_second / cx.copiers.max(1)).max(1);
-        let has_forerunner = cx.has_forerunner();
+        // A forerunner that is being rebuilt may wait for this replica's scan, which waits for the stale keys.
+        let has_forerunner = cx.forerunners().any(|one| one.content == Content::Whole || !state.phase.is_whole());
+        Branch::RebuildingForerunner.record_if(|| has_stale && !has_forerunner && cx.has_forerunner());
         let is_fed = |id| cx.peers.report(id, cx.now).is_some_and(|report| report.history.is_fed_from_afar);
         let is_catching_up = feed.is_fetching() || cx.members.group().any(is_fed);
         // The datacenter gets the keys of a long outage or a rebuild over the distance once.

@@ -240,7 +240,7 @@ impl Queue {
         if before.has(cause) {
             return false;
         }
-        tracing::trace!("key \"{}\" needs a repair: {cause:?}, {:?}", key.escape_ascii(), repair.state);
+        tracing::trace!("key \"{}\" needs a repair: {cause:?}, and so is {:?}", key.escape_ascii(), repair.trouble());
         self.refused += usize::from(cause == Cause::Refused);
         self.counts[repair.trouble() as usize] += 1;
         match before.trouble() {

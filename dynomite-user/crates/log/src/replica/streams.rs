@@ -121,6 +121,8 @@ impl Streams {
 
 impl Replica {
     pub fn on_entries(&mut self, from: NodeId, entries: Vec<Arc<Entry>>, more: Option<bool>, cx: &mut Context) {
+        // If a late reply to an earlier request caused a further one, every later entry would cross the link twice.
+        let is_late = entries.first().is_some_and(|first| first.is_within(self.feed.fetched_after()));
         for entry in entries {
             if self.state.log.accepts(&entry) {
                 cx.counts.entries_fetched += u64::from(more.is_some());
@@ -134,7 +136,9 @@ impl Replica {
         if self.streams.early_bytes > EARLY_BYTES_MAX {
             (self.streams.early, self.streams.early_bytes) = Default::default();
         }
-        if let Some(has_more) = more {
+        if let Some(has_more) = more
+            && !is_late
+        {
             self.feed.on_reply(from, has_more, cx);
         }
     }

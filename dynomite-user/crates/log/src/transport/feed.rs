@@ -36,7 +36,7 @@ impl Feed {
 
     /// Returns the request for the entries after `logged`.
     pub fn request(&mut self, peer: NodeId, logged: &Vector, now: Moment) -> Message {
-        // The message has no id, so any reply of the peer ends the request.
+        // The message has no id, so its reply is known by its sender and its first entry.
         self.pull.begin(peer, 0, (), now);
         self.next_source = None;
         self.fetched_after.clone_from(logged);
@@ -61,7 +61,7 @@ impl Feed {
     pub fn expire(&mut self, view: &View) {
         // On a slow link a reply takes longer than the other replicas would leave the transfer to this one.
         if let Some(pending) = self.pull.pending()
-            && view.peers.is_delayed(pending.peer, view.now)
+            && (view.has_far_backlog(pending.peer) || view.peers.is_delayed(pending.peer, view.now))
         {
             self.on_fed(pending.peer, view);
         }

@@ -116,6 +116,11 @@ impl Peers {
         hop.is_some_and(|hop| hop.load != Load::Free || is_recent(hop.piece_at, now))
     }
 
+    /// Returns true if a link has lately had a backlog for this node. A congested link loses packets, and so falls silent at times.
+    pub fn has_had_backlog(&self, from: NodeId, now: Moment) -> bool {
+        self.peers.get(&from).is_some_and(|peer| peer.linked_at.is_some() && is_lasting(peer.piece_at, now))
+    }
+
     /// Returns the last reports of the replicas that have a backlog for this node. Entries behind those reports may be in it.
     pub fn behind_backlog(&self, now: Moment) -> impl Iterator<Item = &ReplicaReport> {
         self.peers

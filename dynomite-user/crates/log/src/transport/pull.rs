@@ -58,10 +58,12 @@ impl<Cursor> Pull<Cursor> {
     pub fn expire(&mut self, timeout: Duration, can_reply: impl Fn(NodeId) -> bool, view: &View) -> bool {
         let Some(pending) = &mut self.0 else { return false };
         // A repeated request would put the same reply into the link's backlog again.
-        if view.peers.is_delayed(pending.peer, view.now) {
+        let is_congested = view.has_far_backlog(pending.peer);
+        if is_congested || view.peers.is_delayed(pending.peer, view.now) {
             pending.heard_at = view.now;
         }
-        if view.now.since(pending.heard_at) < timeout && can_reply(pending.peer) {
+        let is_only_silent = is_congested && !view.peers.is_reachable(pending.peer, view.now);
+        if view.now.since(pending.heard_at) < timeout && (is_only_silent || can_reply(pending.peer)) {
             return false;
         }
         tracing::debug!("gives up a request to {}", view.ring.name(pending.peer));

@@ -177,10 +177,19 @@ impl View {
         self.members.group().any(|near| near == id)
     }
 
+    /// Returns true if a reply from another datacenter is probably on its way, even if its sender is not heard now.
+    pub fn has_far_backlog(&self, from: NodeId) -> bool {
+        self.peers.has_had_backlog(from, self.now) && !self.is_near(from)
+    }
+
     /// Returns true if an earlier replica of this datacenter catches up from another one. This one then gets the same from there.
     pub fn has_forerunner(&self) -> bool {
-        let mut earlier = self.members.group().take_while(|id| *id != self.id);
-        earlier.any(|id| self.peers.report(id, self.now).is_some_and(|report| report.history.is_fed_from_afar))
+        self.forerunners().next().is_some()
+    }
+
+    pub fn forerunners(&self) -> impl Iterator<Item = &ReplicaReport> {
+        let earlier = self.members.group().take_while(|id| *id != self.id);
+        earlier.filter_map(|id| self.peers.report(id, self.now)).filter(|report| report.history.is_fed_from_afar)
     }
 
     /// Returns 0 for the shard's preferred leader, and at least `LAST_RESORT` for a replica that leads only if no other one can.

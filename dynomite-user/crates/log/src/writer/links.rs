@@ -3,14 +3,17 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use dynomite_base::Moment;
 use dynomite_ring::TokenSet;
 
 use super::Writer;
+use crate::base::rules::Rule;
 use crate::base::sorted_map::SortedMap;
 use crate::model::position::NodeId;
 use crate::model::version::Version;
 use crate::transport::message::{Ending, Envelope, InvalidMessage, Message};
 use crate::transport::outbox::Load;
+use crate::transport::peers::REPORT_PERIOD;
 
 #[derive(Default)]
 struct Link {
@@ -23,6 +26,8 @@ struct Link {
     accepted_micros: u64,
     /// The pieces of a message that has not arrived completely.
     pieces: Vec<u8>,
+    /// When the first bytes of the next message or piece have come.
+    receives_since: Option<Moment>,
 }
 
 #[derive(Default)]
@@ -110,7 +115,16 @@ impl Writer {
 
     /// Bytes have come on the link to this node. A long message holds up those of all shards.
     pub fn on_bytes(&mut self, from: NodeId) {
-        self.shards.values_mut().for_each(|shard| shard.cx.view.peers.hear_bytes(from, shard.cx.view.now));
+        let now = self.cx.now;
+        let since = self.links.links.get_mut(&from).map_or(now, |link| *link.receives_since.get_or_insert(now));
+        // On a slow link one piece takes longer than a request may wait, so a part of it must show the backlog already.
+        let is_slow = now.since(since) >= REPORT_PERIOD && Rule::SlowPiece.holds();
+        for shard in self.shards.values_mut() {
+            shard.cx.view.peers.hear_bytes(from, now);
+            if is_slow {
+                shard.cx.view.peers.hear_piece(from, now);
+            }
+        }
     }
 
     /// The caller's `Outbox` for this node has another load.
@@ -120,7 +134,11 @@ impl Writer {
 
     /// Handles a message that has come on the link to `through`. After an error the caller must close that link.
     pub fn on_message(&mut self, through: NodeId, envelope: Envelope) -> Result<(), InvalidMessage> {
-        let (Message::Piece(piece), Some(link)) = (&envelope.message, self.links.links.get_mut(&through)) else {
+        let mut link = self.links.links.get_mut(&through);
+        if let Some(link) = &mut link {
+            link.receives_since = None;
+        }
+        let (Message::Piece(piece), Some(link)) = (&envelope.message, link) else {
             self.on_whole_message(through, envelope);
             return Ok(());
         };
