@@ -297,3 +297,19 @@ fn the_only_source_serves_the_rebuilds_although_its_clock_was_ahead() {
     world.nodes[0].jump = 0;
     assert_eq!((keys(&mut world), has_loss(&world)), (vec!["kept".to_owned()], vec![true; 3]));
 }
+
+#[test]
+fn a_restart_from_before_a_range_has_moved_in_every_rack_is_reported() {
+    let mut world = start(&[&[0, HALF], &[0, HALF], &[0, HALF]]);
+    crate::shards::fill(&mut world);
+    world.run(5000);
+    let saves: Vec<_> = (0..world.nodes.len()).map(|at| save(&mut world, at)).collect();
+    for at in [1, 4, 7] {
+        world.nodes[at].place.leaves = true;
+        world.run(5000);
+    }
+    assert_eq!((world.members(), keys(&mut world).len()), (vec![0, 3, 6], 40));
+    restart(&mut world, saves, true);
+    assert!(keys(&mut world).len() < 40);
+    assert_eq!(has_loss(&world), [true; 3]);
+}

@@ -277,9 +277,11 @@ impl Replica {
         {
             report_repeated_flush(cx);
         }
-        // A replay onto keys that have only lost their marker would repeat writes.
+        // A replay onto keys that have only lost their marker would repeat writes. But without a flush, a datastore with only
+        // the markers of other shards has restarted from a save from before this shard's keys arrived.
+        let has_lost_marker = marker.is_none() && keys > 0 && (!is_newcomer || self.audit.flushes.has_suspects());
         let (unmarked, unmarked_decision) =
-            if marker.is_none() && keys > 0 { (self.streams.known().clone(), executed) } else { Default::default() };
+            if has_lost_marker { (self.streams.known().clone(), executed) } else { Default::default() };
         let has_kept_keys =
             !unmarked.is_empty() && self.audit.flushes.has_suspects() && !self.audit.flushes.is_urgent();
         self.state.phase.set_survey(Survey {
