@@ -8,6 +8,7 @@ pub mod keys;
 mod links;
 mod service;
 mod settings;
+mod shards;
 mod sharing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,6 +109,7 @@ pub fn judge(members: &[MemberRow]) -> api::Check {
     settings::judge(members, &reports, &mut found);
     clocks(&reports, &mut found);
     keys::judge(members, &reports, &mut found);
+    shards::judge(members, &mut found);
     balance(&reports, &mut found);
     let versions: BTreeSet<&str> = reports.iter().map(|(_, report)| report.figures.version.as_str()).collect();
     if versions.len() > 1 {
@@ -261,7 +263,11 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
         }
         if log.shortfalls > 0 {
             let finding = "its datastore has lost most of its keys since the node's start, and was rebuilt for that";
-            found.warning(address, finding, "look for a client that flushes the datastore, and check its clock");
+            found.warning(
+                address,
+                finding,
+                "unless it has restarted, look for a client that flushes it, and check its clock",
+            );
         }
         if log.keys_stale > 0 && !member.is_busy() {
             let finding = format!("its datastore still lacks the writes of a long outage to {} keys", log.keys_stale);
@@ -272,7 +278,8 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
             found.problem(address, finding, "read the node's log, and upgrade that datastore or delete the keys");
         }
         if log.full {
-            found.problem(address, "its log is full, so writes fail", "bring back the missing replicas");
+            let action = "bring back any missing replica; if none is missing, lower the load or raise log_bytes_max";
+            found.problem(address, "its log is full, so writes fail", action);
         } else if is_awaited_only_by_copies(member, reports) && log.overflowed {
             // The replicas are back, and their progress has its own lines.
         } else if log.overflowed {
@@ -316,7 +323,8 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
         found.about(&losers);
     }
     // The first node says why, and the others refer to it.
-    let plain = logs().filter(|(_, log)| !log.enabled && log.state_code != LogCode::CannotJoin);
+    let plain =
+        logs().filter(|(_, log)| !log.enabled && !matches!(log.state_code, LogCode::CannotJoin | LogCode::Undecided));
     if let Some((_, log)) = plain.min_by_key(|(_, log)| log.state_code == LogCode::Offered) {
         found.warning("cluster", format!("writes can be lost without the log ({})", log.state), "see docs/log.md");
     }

@@ -238,7 +238,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "dyn_seed_provider" Text, Is("simple_provider"),
                 "A source of further members: file_provider reads dyn_seed_file, and dns_provider and florida_provider \
                  (HTTP) query a server every gos_interval. A failing provider changes nothing; `dynomite -t` tests it. \
-                 See docs/membership.md.",
+                 See docs/hand-written.md.",
                 |config, value| config.seed_provider = SeedProvider::parse(value.text());
             "dyn_seed_file" Path, Absent("/etc/dynomite/seeds"),
                 "The file of file_provider, of at most 1 MiB. It has entries as in dyn_seeds, separated by line ends, \
@@ -366,7 +366,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "tls_migration" Choice(Migration::NAMES), Is("require"),
                 "require: links that use TLS refuse plaintext. prefer: the node connects with TLS if the peer has it. \
                  accept: the node connects in plaintext. With prefer and accept, dyn_listen accepts plaintext from \
-                 anywhere. See docs/security.md.",
+                 anywhere. See docs/hand-written.md.",
                 |config, value| config.tls_migration = choose(value.text(), Migration::parse, Migration::NAMES)?;
             "pem_key_file" Path, Absent("conf/dynomite.pem"),
                 "The RSA key of C Dynomite's encryption, the same on all nodes. Only used without peer_tls. See docs/c-dynomite.md.",

@@ -9,6 +9,7 @@ pub mod own_keys;
 pub mod resolution;
 mod saved_scripts;
 mod shown;
+mod snapshots;
 pub mod staleness;
 
 use std::path::PathBuf;
@@ -33,6 +34,7 @@ use crate::log_writer::{Command, Options, Prepared};
 use node::{ConnectedNode, answer};
 use saved_scripts::SavedScripts;
 pub use shown::ShownLog;
+use snapshots::Snapshots;
 
 /// The inputs of `LogThread::start` from the stages of the start.
 pub struct LogStart {
@@ -224,7 +226,10 @@ impl LogThread {
     pub fn start(cluster: Arc<Cluster>, start: LogStart) -> anyhow::Result<LogThread> {
         let LogStart { prepared, io, jobs, fills, start } = start;
         let (chooses, view) = (cluster.control.replication.mode.phase() == Phase::Undecided, LogView::default());
-        let shown = ShownLog { cluster: cluster.clone(), status: view.status.clone(), nodes: view.nodes.clone() };
+        let snapshots = Snapshots::start(cluster.clone(), view.status.clone());
+        let snapshots = snapshots.context("cannot start the thread that takes snapshots")?;
+        let shown =
+            ShownLog { cluster: cluster.clone(), status: view.status.clone(), nodes: view.nodes.clone(), snapshots };
         let scripts = (!cluster.has_memcached()).then(|| SavedScripts::start(cluster.clone()));
         let scripts = scripts.transpose().context("cannot start the thread that saves scripts")?;
         let log = LogThread { writer: Arc::default(), scripts, shown: Arc::new(shown), chooses };

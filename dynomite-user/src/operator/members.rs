@@ -148,7 +148,7 @@ pub async fn rebalance(applies: bool, flags: Flags, (host, port, operator): Targ
     };
     match applied.await {
         Ok(()) => {
-            say(flags, "The cluster is balanced, and each node has only the keys that it owns.");
+            say(flags, "The cluster is balanced, and the nodes have deleted the keys that they have given away.");
             ExitCode::SUCCESS
         }
         Err(why) => fail(REFUSED, &format!("the rebalance has stopped, and goes on when it is run again:\n{why}")),

@@ -94,3 +94,32 @@ fn requests_with_two_keys_work_again_after_a_cluster_has_grown_and_shrunk_back()
         assert_has(&mut site.client(host), written);
     }
 }
+
+#[test]
+fn a_crash_of_everything_after_each_rack_has_shrunk_loses_no_key() {
+    let root = tempfile::tempdir().unwrap();
+    let mut site = Site::new(root.path().join("cluster"));
+    let hosts = site.init(2);
+    let Some(()) = site.start_healthy(&hosts) else { return };
+    let (file, password) = (site.file(hosts[0]), site.read("password"));
+    for (_, datastore) in &site.running {
+        assert_eq!(datastore.client().logged_in(Some(&password)).ask("SAVE"), Value::ok());
+    }
+    let written = under_load(site.client(hosts[0]), |_| {
+        run(&file, &format!("admin decommission {},{},{}", hosts[1].0, hosts[3].0, hosts[5].0), 0);
+    });
+    // Dropping a node kills it.
+    let mut datastores: Vec<_> = site.running.drain(..).map(|(_, datastore)| datastore).step_by(2).collect();
+    for datastore in &mut datastores {
+        datastore.restart();
+    }
+    for datastore in datastores {
+        site.running.push((site.start_node(datastore.host), datastore));
+    }
+    let said = run(&file, "admin check --wait", 0);
+    assert_has(&mut site.client(hosts[2]), written);
+    // The saves are from before the merge.
+    assert!(said.contains("each rack has one node, but the log has 2 shards"), "{said}");
+    run(&file, "admin rebalance --apply", 0);
+    assert!(!run(&file, "admin check --wait", 0).contains("shards"));
+}

@@ -46,6 +46,14 @@ pub fn for_rotation(member: &MemberRow) -> &'static str {
     }
 }
 
+pub fn for_merge(member: &MemberRow) -> &'static str {
+    if is_pod(member) {
+        "upgrade the release, whose hook merges them"
+    } else {
+        "run `dynomite admin rebalance --apply`, which merges them"
+    }
+}
+
 fn is_pod(member: &MemberRow) -> bool {
     member.report.as_ref().is_some_and(|report| report.server.in_chart)
 }

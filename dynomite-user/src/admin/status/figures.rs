@@ -40,8 +40,11 @@ pub struct Figures {
     pub diverged_entries: [u64; 2],
     /// The keys of other owners that the last cleanup has kept.
     pub foreign_keys_kept: u64,
+    pub shards: u64,
     /// The node still has the keys of a shard that it no longer owns.
     pub holds_shards: bool,
+    /// The datastore has not saved the keys that it has copied yet.
+    pub is_saving: bool,
     pub flushes_repeated: u64,
     /// The undeclared keys of other owners that scripts have used, and the values for `hash_prefixes` that cover them.
     pub foreign_script_keys: (u64, String),
@@ -95,7 +98,9 @@ impl Figures {
             mismatches: mismatches.collect(),
             diverged_entries: ["diverged_own_entries", "diverged_other_entries"].map(|name| number(&info["log"], name)),
             foreign_keys_kept: of_node("foreign_keys_kept"),
+            shards: number(&info["log"], "shards"),
             holds_shards: number(&info["log"], "shards_held") > 0,
+            is_saving: number(&info["log"], "saving") > 0,
             flushes_repeated: number(&info["log"], "flushes_repeated"),
             skipped_entries: (
                 number(&info["log"], "skipped_entries"),

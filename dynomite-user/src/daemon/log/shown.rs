@@ -12,6 +12,7 @@ use dynomite_ring::{Node, Place};
 use dynomite_state::Phase;
 use dynomite_state::identity::address_of;
 
+use super::snapshots::Snapshots;
 use crate::admin::codes::{self, LogCode};
 use crate::admin::progress;
 use crate::daemon::cluster::Cluster;
@@ -20,6 +21,7 @@ pub struct ShownLog {
     pub cluster: Arc<Cluster>,
     pub status: Arc<Mutex<Status>>,
     pub nodes: Arc<Mutex<BTreeMap<NodeId, Node>>>,
+    pub(super) snapshots: Arc<Snapshots>,
 }
 
 impl ShownLog {
@@ -152,6 +154,11 @@ impl Sections for ShownLog {
             "shards_held",
             "shards that this node no longer owns, and has not deleted yet",
             status.shards_held as u64,
+        );
+        section.gauge(
+            "saving",
+            "1 while the datastore saves the keys that a join, a move or a rebuild has copied",
+            self.snapshots.is_due(&status).into(),
         );
         section.gauge("term", "the last term that this replica has granted", status.term);
         section.gauge("bytes", "the size of the entries that the log keeps", status.bytes as u64);

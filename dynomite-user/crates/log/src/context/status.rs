@@ -139,6 +139,8 @@ pub struct Status {
     pub has_overflowed: bool,
     /// The datastore gets all keys from another replica, or looks for one.
     pub is_rebuilding: bool,
+    /// The datastore has RDB snapshots, and no AOF.
+    pub restarts_from_save: bool,
     /// `None`: the datastore takes no data now.
     pub inflow: Option<Inflow>,
     pub is_full: bool,
@@ -196,6 +198,7 @@ impl Status {
         self.backlog_percent = self.backlog_percent.max(shard.backlog_percent);
         self.has_overflowed |= shard.has_overflowed;
         self.is_rebuilding |= shard.is_rebuilding;
+        self.restarts_from_save |= shard.restarts_from_save;
         if let Some(inflow) = shard.inflow {
             self.inflow.get_or_insert_default().add(inflow);
         }

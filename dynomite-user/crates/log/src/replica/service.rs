@@ -226,6 +226,7 @@ impl Replica {
             backlog_percent: self.state.log.backlog_percent(view),
             has_overflowed: view.others().any(|member| self.state.log.has_dropped_entries_of(member.id, view)),
             is_rebuilding: matches!(self.state.phase.stage(), Stage::Seeking(_) | Stage::Rebuilding(_)),
+            restarts_from_save: self.state.log.archive.restarts_from_save(),
             inflow: self.session.obstacle(view.now).is_none().then(|| self.inflow(view)),
             is_full: self.state.log.is_full(view),
             has_wrong_clock: view.clocks.is_wrong(),

@@ -74,6 +74,10 @@ impl Archive {
         &self.files
     }
 
+    pub fn restarts_from_save(&self) -> bool {
+        self.saves.restarts_from_save == Some(true)
+    }
+
     pub fn may_restart_from_save(&self) -> bool {
         self.saves.restarts_from_save != Some(false)
     }
