@@ -278,7 +278,7 @@ dyn_o_mite:
 
   # A source of further members: file_provider reads dyn_seed_file, and dns_provider and florida_provider
   # (HTTP) query a server every gos_interval. A failing provider changes nothing; `dynomite -t` tests it. See
-  # docs/membership.md.
+  # docs/hand-written.md.
   dyn_seed_provider: simple_provider
 
   # The file of file_provider, of at most 1 MiB. It has entries as in dyn_seeds, separated by line ends,
@@ -428,7 +428,7 @@ dyn_o_mite:
 
   # require: links that use TLS refuse plaintext. prefer: the node connects with TLS if the peer has it. accept:
   # the node connects in plaintext. With prefer and accept, dyn_listen accepts plaintext from anywhere. See
-  # docs/security.md.
+  # docs/hand-written.md.
   # One of: accept, prefer, require
   tls_migration: require
 
