@@ -16,7 +16,7 @@ use crate::daemon::cluster::Cluster;
 /// The thread looks at the log, and at a save in progress, so often.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// The log's counts before the last save.
+/// The log's counts at the last look that has left no rebuild in progress, and no save to make.
 #[derive(Default)]
 pub struct Snapshots(Mutex<Counts>);
 
@@ -29,7 +29,10 @@ impl Snapshots {
                 std::thread::sleep(PERIOD);
                 let status = lock(&status).clone();
                 if own.is_due(&status) {
-                    own.take(&cluster, status.counts);
+                    take(&cluster);
+                }
+                if !status.is_rebuilding {
+                    *lock(&own.0) = status.counts;
                 }
             }
         };
@@ -43,16 +46,15 @@ impl Snapshots {
         let has_copied = now.rebuilds != saved.rebuilds && now.keys_copied != saved.keys_copied;
         has_copied && status.restarts_from_save && !status.is_rebuilding
     }
+}
 
-    fn take(&self, cluster: &Cluster, counts: Counts) {
-        match cluster.untracked_datastore().and_then(save) {
-            Ok(()) => tracing::info!("the datastore has saved the keys that it has copied"),
-            Err(error) => tracing::warn!(
-                "the datastore has not saved the keys that it has copied: {error}; run BGSAVE there, or a power failure of \
-                 all hosts can lose them"
-            ),
-        }
-        *lock(&self.0) = counts;
+fn take(cluster: &Cluster) {
+    match cluster.untracked_datastore().and_then(save) {
+        Ok(()) => tracing::info!("the datastore has saved the keys that it has copied"),
+        Err(error) => tracing::warn!(
+            "the datastore has not saved the keys that it has copied: {error}; until it saves, a power failure of all \
+             hosts can lose them"
+        ),
     }
 }
 
