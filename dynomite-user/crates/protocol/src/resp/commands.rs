@@ -1,13 +1,17 @@
 //! The table of RESP commands: all of Redis 7.0, and the JSON commands of C Dynomite.
 //! Owns: the rows. `lookup.rs` looks up names, `learned.rs` adds the datastore's other commands; `protocol/commands.rs` describes the columns.
 //!
-//! Reads whose reply is random, or depends on the history of a replica (idle times, sizes in memory), are routed to one
-//! replica at every level: `OWN_RACK`.
-//!
 //! Reads and writes are classified by the effect of a command, which differs from C Dynomite (TTL and PFCOUNT read;
 //! SUNIONSTORE, ZINTERSTORE, ZUNIONSTORE and every command with a STORE option write). `c(min, max)` is the number of
 //! arguments that the parser of a C peer accepts.
 
+mod shorthand;
+
+use self::shorthand::{
+    ALL, ALL_NODES, ANY, BLOCKING, BUT_LAST, EVERY_NODE, EVERY_OWNER, NO_CLUSTER, NO_DEBUG, NONE, OK, ONE_DATABASE,
+    OPERATOR, OWN_RACK, PAIRED, REPLICATION, SECOND, TWO, USERS, ZERO, cluster, local, node, read, refused, sentinel,
+    stateful, write,
+};
 pub use super::lookup::find;
 use super::resp3::{self, ByOption, Shape};
 use super::transaction;
@@ -16,70 +20,6 @@ use crate::commands::{
     Across, Command, CommandFamily, Flags, Handler, Keys, Needs, ONE, PeerCall, PopFrom, Replay, Routing, ScriptUse,
     Stateful, Topic, Ttl,
 };
-
-const NONE: Keys = Keys::None;
-const ALL: Keys = Keys::Range { first: 1, but_last: 0, step: 1 };
-const PAIRED: Keys = Keys::Range { first: 1, but_last: 0, step: 2 };
-const BUT_LAST: Keys = Keys::Range { first: 1, but_last: 1, step: 1 };
-const TWO: Keys = Keys::Pair { first: 1 };
-const SECOND: Keys = Keys::At(2);
-const ANY: u32 = u32::MAX;
-const OK: &str = "+OK\r\n";
-const ZERO: &str = ":0\r\n";
-
-const NODE: Routing = Routing::Node;
-const LOCAL: Routing = Routing::Local;
-const OWN_RACK: Routing = Routing::OwnRack;
-const ALL_NODES: Routing = Routing::AllNodes;
-const EVERY_OWNER: Routing = Routing::EveryOwner;
-const EVERY_NODE: Routing = Routing::EveryNode;
-const BLOCKING: Routing = Routing::Stateful(Stateful::Blocking);
-
-/// Commands that operate a Redis Cluster.
-const NO_CLUSTER: Routing =
-    Routing::Refused("Not served by Dynomite, whose members are shown and changed by dynomite admin");
-const OPERATOR: Routing = Routing::Refused("Not served by Dynomite, ask the datastore itself");
-const REPLICATION: Routing = Routing::Refused("Not served by Dynomite, which replicates on its own");
-const ONE_DATABASE: Routing = Routing::Refused("Not served by Dynomite, where a command works in one database");
-const NO_DEBUG: Routing = Routing::Refused("Not served by Dynomite, other clients need this datastore whole");
-const USERS: Routing = Routing::Refused("Not served by Dynomite, whose users are in acl_file");
-
-const fn read(name: &'static str, arity: i16, keys: Keys) -> Command {
-    Command::read(name, arity, keys)
-}
-
-const fn write(name: &'static str, arity: i16, keys: Keys) -> Command {
-    Command::write(name, arity, keys)
-}
-
-/// Answered by this node, whatever its arguments.
-const fn node(name: &'static str, arity: i16) -> Command {
-    Command::read(name, arity, NONE).routing(NODE)
-}
-
-/// A command of Redis Cluster that this node answers.
-const fn cluster(name: &'static str, arity: i16) -> Command {
-    node(name, arity).handler(Handler::Cluster)
-}
-
-/// A command of Redis Sentinel that this node answers.
-const fn sentinel(name: &'static str, arity: i16) -> Command {
-    node(name, arity).handler(Handler::Sentinel)
-}
-
-/// Answered by this node's datastore.
-const fn local(name: &'static str, arity: i16) -> Command {
-    Command::read(name, arity, NONE).routing(LOCAL)
-}
-
-/// A command that depends on the state of the client's connection: see `state`.
-const fn stateful(name: &'static str, arity: i16, keys: Keys, what: Stateful) -> Command {
-    Command::read(name, arity, keys).routing(Routing::Stateful(what))
-}
-
-const fn refused(name: &'static str, arity: i16, routing: Routing) -> Command {
-    Command::read(name, arity, NONE).routing(routing)
-}
 
 pub static COMMANDS: [Command; ROWS.len()] = Command::numbered(ROWS);
 
