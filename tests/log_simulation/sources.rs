@@ -273,8 +273,8 @@ fn a_cluster_without_a_write_adopts_the_keys_of_late_replicas() {
     assert_eq!([values(&mut world, "old0"), values(&mut world, "new")], [["1", "", ""], ["", "1", "1"]]);
 }
 
-#[test]
-fn a_node_that_is_late_for_one_of_its_shards_deletes_no_key() {
+/// Starts a node with 40 keys and two shards. The other owners of one shard have begun without it, and may be out of reach.
+fn start_late_for_one_shard(cuts: &[(usize, usize)]) -> World {
     let mut world = crate::shards::start(&[&[0], &[0, HALF], &[0, HALF]]);
     let members = world.members();
     for &at in &members {
@@ -294,16 +294,27 @@ fn a_node_that_is_late_for_one_of_its_shards_deletes_no_key() {
     for key in 0..40 {
         world.nodes[0].datastore.serve(&mut 0, &words(&format!("SET old{key} 1")), millis);
     }
+    world.cuts.extend(cuts);
     for at in [0, 3, 6] {
         world.start(at);
     }
-    world.run(15_000);
-    let millis = world.wall_millis(0);
-    assert_eq!(world.nodes[0].datastore.keys(millis).len(), 40);
-    assert!(status(&world, 0).has_foreign_keys);
-    // The cluster must take the import of those keys.
-    assert_eq!(ask(&mut world, 0, 0, QUORUM), "+OK\r\n");
-    crate::shards::fill(&mut world);
+    world.run(5000);
+    world.cuts.clear();
+    world.run(10_000);
+    world
+}
+
+#[test]
+fn a_node_that_is_late_for_one_of_its_shards_deletes_no_key() {
+    for cuts in [&[][..], &[(0, 2), (2, 0), (0, 5), (5, 0)]] {
+        let mut world = start_late_for_one_shard(cuts);
+        let millis = world.wall_millis(0);
+        assert_eq!(world.nodes[0].datastore.keys(millis).len(), 40, "{cuts:?}");
+        assert!(status(&world, 0).has_foreign_keys, "{cuts:?}");
+        // The cluster must take the import of those keys.
+        assert_eq!(ask(&mut world, 0, 0, QUORUM), "+OK\r\n");
+        crate::shards::fill(&mut world);
+    }
 }
 
 #[test]

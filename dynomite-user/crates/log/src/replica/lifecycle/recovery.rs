@@ -269,7 +269,8 @@ impl Replica {
         let mut saved = self.state.log.floor().clone();
         saved.meet(&self.state.applied);
         self.state.log.archive.on_greeting(info, config, &saved);
-        self.state.identity.on_survey(marker.as_ref(), keys > 0 && !is_newcomer);
+        // A marker that another shard has written since the first answer does not explain the keys that were there before.
+        self.state.identity.on_survey(marker.as_ref(), keys > 0 && !(is_newcomer && is_first_answer));
         if keys > 0
             && !cx.settings.has_memcached()
             && let Some(marker) = &marker
