@@ -59,6 +59,25 @@ pub async fn ring(host: &str, port: u16) -> Result<Vec<MemberRow>, String> {
 /// Asks the stats port at this address, then that of every member. `counts_requests` takes a second.
 pub async fn survey(host: &str, port: u16, counts_requests: bool) -> Result<Vec<MemberRow>, String> {
     let mut members = ring(host, port).await?;
+    loop {
+        ask_members(&mut members, host, port, counts_requests).await;
+        // A node that has joined meanwhile is not in the list, and the reports no longer name it as expected.
+        let is_new = |one: &MemberRow| members.iter().all(|member| member.address() != one.address());
+        match ring(host, port).await {
+            Ok(later) if later.iter().any(is_new) => members = later,
+            _ => break,
+        }
+    }
+    members::add_lags(&mut members);
+    if check::keys::differing_counts(&members).is_some() {
+        count_keys_again(&mut members, host, port).await;
+    }
+    members::add_estimates(&mut members);
+    ask_newcomers(&mut members, port).await;
+    Ok(members)
+}
+
+async fn ask_members(members: &mut [MemberRow], host: &str, port: u16, counts_requests: bool) {
     for some in members.chunks_mut(AT_ONCE) {
         let mut asked = JoinSet::new();
         for (number, member) in some.iter().enumerate() {
@@ -76,13 +95,6 @@ pub async fn survey(host: &str, port: u16, counts_requests: bool) -> Result<Vec<
             some[number].report = report;
         }
     }
-    members::add_lags(&mut members);
-    if check::keys::differing_counts(&members).is_some() {
-        count_keys_again(&mut members, host, port).await;
-    }
-    members::add_estimates(&mut members);
-    ask_newcomers(&mut members, port).await;
-    Ok(members)
 }
 
 /// The datastores are not counted at the same moment, so a load makes their counts differ, too.
