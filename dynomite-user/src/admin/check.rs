@@ -182,8 +182,9 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
             "follow `dynomite admin status` and the log lines of that node",
         ),
     }
-    if let Some(lag) = member.lag.filter(|lag| *lag >= LAG_SECONDS && figures.is_datastore_up != Some(false))
-        && !member.is_busy()
+    // These causes have their own lines.
+    let explains_lag = trouble.is_some() || figures.is_datastore_up == Some(false) || member.is_busy();
+    if let Some(lag) = member.lag.filter(|lag| *lag >= LAG_SECONDS && !explains_lag)
     {
         let finding = format!("the replica has lacked writes for {}", duration(lag));
         found.problem(address, finding, "check its links and its datastore if that grows");

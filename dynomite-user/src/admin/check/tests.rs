@@ -47,6 +47,16 @@ fn the_removal_of_a_node_is_suggested_only_while_no_key_waits_for_a_copy() {
 }
 
 #[test]
+fn the_lag_of_a_node_that_cannot_join_has_no_line_of_its_own() {
+    let text = lines(|member| {
+        let server = &mut member.report.as_mut().unwrap().server;
+        (server.not_ready, server.not_ready_codes) = (vec!["why".into()], vec![NotReadyCode::CannotJoinLog]);
+        member.lag = Some(61);
+    });
+    assert!(text.starts_with("PROBLEM  b:1: why;") && text.lines().count() == 2, "{text}");
+}
+
+#[test]
 fn each_fault_has_one_line() {
     assert_eq!(lines(|_| ()), "The cluster is healthy: 2 members, 0 problems, 0 warnings.\n");
     assert!(lines(|member| member.report = None).starts_with("PROBLEM  b:1: its stats port does not answer"));
