@@ -223,7 +223,7 @@ fn tarball(arch: Arch, daemon: &Path, generated: &Path, place: &Path, version: &
     ] {
         copy(&generated.join(from), to)?;
     }
-    for directory in ["docs", "docs/reference", "conf", "conf/monitoring"] {
+    for directory in ["docs", "docs/internals", "docs/reference", "conf", "conf/monitoring"] {
         for entry in fs::read_dir(root.join(directory))? {
             let path = entry?.path();
             if path.is_file() {
