@@ -153,7 +153,7 @@ fn sides_that_cannot_merge_delete_nothing_and_the_majority_serves() {
     for restarted in [2, 0] {
         assert_eq!(counts(&mut world), [6, 6, 20]);
         assert_eq!([0, 1, 2].map(|at| status(&world, at).diverged_from.len()), [0, 0, 2]);
-        assert!(status(&world, 2).obstacle.unwrap().contains("cannot be merged"));
+        assert!(status(&world, 2).obstacle.unwrap().cause.contains("cannot be merged"));
         assert_eq!(ask(&mut world, 2, 2, &format!("{QUORUM};EXISTS new0")), "+OK\r\n:1\r\n");
         world.kill(restarted, true);
         world.start(restarted);

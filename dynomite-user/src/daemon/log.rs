@@ -159,6 +159,7 @@ struct Writers {
     cluster: Arc<Cluster>,
     io: IoSettings,
     view: LogView,
+    snapshots: Arc<Snapshots>,
     /// `None` while a writer runs.
     prepared: Option<Prepared>,
     ended: Option<Receiver<Prepared>>,
@@ -186,7 +187,7 @@ impl WriterThread for Writers {
             writes: WriteTracker::new(control.requests.versions()),
             stats: cluster.registry.log(),
         };
-        let node = Box::new(ConnectedNode::new(cluster.clone(), node, self.io.clone()));
+        let node = Box::new(ConnectedNode::new(cluster.clone(), node, self.io.clone(), self.snapshots.clone()));
         *thread = Some(prepared.start(options, node, sender).expect("the thread of the log can be started"));
         self.ended = Some(ended);
         Some(())
@@ -226,16 +227,15 @@ impl LogThread {
     pub fn start(cluster: Arc<Cluster>, start: LogStart) -> anyhow::Result<LogThread> {
         let LogStart { prepared, io, jobs, fills, start } = start;
         let (chooses, view) = (cluster.control.replication.mode.phase() == Phase::Undecided, LogView::default());
-        let snapshots = Snapshots::start(cluster.clone(), view.status.clone());
-        let snapshots = snapshots.context("cannot start the thread that takes snapshots")?;
-        let shown =
-            ShownLog { cluster: cluster.clone(), status: view.status.clone(), nodes: view.nodes.clone(), snapshots };
+        let snapshots = Snapshots::start(cluster.clone()).context("cannot start the thread that takes snapshots")?;
+        let (snapshots, status, nodes) = (Arc::new(snapshots), view.status.clone(), view.nodes.clone());
+        let shown = ShownLog { cluster: cluster.clone(), status, nodes, snapshots: snapshots.clone() };
         let scripts = (!cluster.has_memcached()).then(|| SavedScripts::start(cluster.clone()));
         let scripts = scripts.transpose().context("cannot start the thread that saves scripts")?;
         let log = LogThread { writer: Arc::default(), scripts, shown: Arc::new(shown), chooses };
         let follower = Follower::new(cluster.clone(), jobs, view.clone(), start, fills);
         let mut writers =
-            Writers { cluster, io, view, prepared: Some(prepared), ended: None, thread: log.writer.clone() };
+            Writers { cluster, io, view, snapshots, prepared: Some(prepared), ended: None, thread: log.writer.clone() };
         std::thread::Builder::new()
             .name("log-choice".to_owned())
             .spawn(move || follower.run(&mut writers))

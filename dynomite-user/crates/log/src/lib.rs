@@ -42,7 +42,7 @@ mod writer;
 pub use base::chain::Chain;
 pub use base::{coverage, rules};
 pub use context::observation::{CallEnd, Observation};
-pub use context::status::{Counts, Impairment, Inflow, PeerLag, Status};
+pub use context::status::{Counts, Impairment, Inflow, Obstacle, PeerLag, Status};
 pub use datastore::batch::Frames;
 pub use datastore::memcached;
 pub use datastore::redis::recorder::bare_libraries;

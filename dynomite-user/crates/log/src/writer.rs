@@ -47,7 +47,7 @@ use crate::base::rules::Rule;
 use crate::base::sorted_map::SortedMap;
 use crate::context::Context;
 use crate::context::observation::Observation;
-use crate::context::status::{Impairment, Status};
+use crate::context::status::{Impairment, Obstacle, Status};
 use crate::datastore::memcached::Driver;
 use crate::model::fault::NodeFacts;
 use crate::model::members::Ring;
@@ -400,11 +400,11 @@ impl Writer {
             _ if !self.partition.has_own_tokens || status.shards == 0 => Some("the log does not follow the ring yet"),
             _ => None,
         };
-        status.obstacle = missing.map(str::to_owned).or(status.obstacle);
-        status.impairment = self.impairment(status.obstacle.as_deref());
+        status.obstacle = missing.map(Obstacle::new).or(status.obstacle);
+        status.impairment = self.impairment(status.obstacle.as_ref().map(|one| one.cause.as_str()));
         // The shards know only the symptoms of this cause.
         if let Some(cause) = self.memcached.as_ref().and_then(|driver| driver.other_writer.obstacle(self.cx.now)) {
-            status.obstacle = Some(cause.to_owned());
+            status.obstacle = Some(Obstacle::new(cause));
             status.inflow = None;
             status.impairment = Some(Impairment { cause: cause.to_owned(), readiness: None });
         }

@@ -98,7 +98,8 @@ impl Meter {
         if is_first && task == Task::CatchUp {
             run.goal = remaining;
         }
-        if has_fetched || has_listed {
+        // If the forerunner's copy stalls, its own progress says so.
+        if has_fetched || has_listed || inflow.has_forerunner {
             run.advanced_at = now;
         }
         run.record(Sample { at: now, done, remaining });
@@ -126,7 +127,7 @@ impl Meter {
             Some((Task::CatchUp, Unit::Keys))
         } else if inflow.entries_missing > 0 && (inflow.is_catching_up || has_backlog) {
             Some((Task::CatchUp, Unit::Entries))
-        } else if status.is_behind && status.keys_in_doubt > 0 {
+        } else if status.obstacle.as_ref().is_some_and(|one| one.is_only_behind) && status.keys_in_doubt > 0 {
             Some((Task::CatchUp, Unit::Keys))
         } else {
             None
@@ -186,7 +187,7 @@ impl Run {
 
 #[cfg(test)]
 mod tests {
-    use dynomite_log::Counts;
+    use dynomite_log::{Counts, Obstacle};
 
     use super::*;
 
@@ -211,8 +212,21 @@ mod tests {
     }
 
     fn catch_up(is_catching_up: bool, entries_applied: u64, entries_missing: u64) -> Status {
-        let inflow = Inflow { rebuild_keys: None, is_catching_up, entries_applied, entries_missing };
+        let inflow = Inflow { is_catching_up, entries_applied, entries_missing, ..Inflow::default() };
         Status { inflow: Some(inflow), ..Status::default() }
+    }
+
+    #[test]
+    fn a_replica_that_waits_for_the_copy_of_another_one_is_not_stalled() {
+        let waiting = |has_forerunner| {
+            let inflow = Some(Inflow { has_forerunner, ..Inflow::default() });
+            Status { inflow, keys_stale: 100, ..Status::default() }
+        };
+        check(&[
+            (0, waiting(true), "catch-up at 0 %, 0 keys/s"),
+            (90, waiting(true), "catch-up at 0 %, 0 keys/s"),
+            (150, waiting(false), "catch-up stalled at 0 %"),
+        ]);
     }
 
     #[test]
@@ -273,7 +287,10 @@ mod tests {
 
     #[test]
     fn the_copy_of_keys_that_keep_a_datastore_from_being_read_is_a_catch_up() {
-        let copying = |is_behind, keys_in_doubt, done| Status { is_behind, keys_in_doubt, ..rebuild(0, None, done) };
+        let copying = |is_behind: bool, keys_in_doubt, done| {
+            let obstacle = is_behind.then(|| Obstacle { cause: "it catches up".to_owned(), is_only_behind: true });
+            Status { obstacle, keys_in_doubt, ..rebuild(0, None, done) }
+        };
         check(&[
             (0, copying(false, 100, 0), ""),
             (1, copying(true, 100, 0), "catch-up at 0 %, 0 keys/s"),

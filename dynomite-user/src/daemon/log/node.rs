@@ -18,6 +18,7 @@ use dynomite_tls::{Connector, ToMember, reason};
 
 use super::metrics::WriterMetrics;
 use super::own_calls;
+use super::snapshots::Snapshots;
 use crate::daemon::cluster::Cluster;
 use crate::event_loop::ControlMessage;
 use crate::log_writer::Surroundings;
@@ -39,12 +40,22 @@ pub struct ConnectedNode {
     /// The workers' count of reads at the datastore, and for how many looks it has been the same.
     direct_reads: (u64, u32),
     metrics: WriterMetrics,
+    snapshots: Arc<Snapshots>,
 }
 
 impl ConnectedNode {
-    pub fn new(cluster: Arc<Cluster>, node: NodeOfLog, io: IoSettings) -> ConnectedNode {
+    pub fn new(cluster: Arc<Cluster>, node: NodeOfLog, io: IoSettings, snapshots: Arc<Snapshots>) -> ConnectedNode {
         let metrics = WriterMetrics::new(cluster.registry.log(), cluster.config.datacenter.clone());
-        ConnectedNode { cluster, node, io, has_dialled: false, tried_socket: None, direct_reads: (0, 0), metrics }
+        ConnectedNode {
+            cluster,
+            node,
+            io,
+            has_dialled: false,
+            tried_socket: None,
+            direct_reads: (0, 0),
+            metrics,
+            snapshots,
+        }
     }
 
     /// Returns true if clients use the datastore past the log. No worker counts the reads that the kernel serves.
@@ -193,6 +204,7 @@ impl Surroundings for ConnectedNode {
     fn show(&mut self, status: Status) {
         let is_joining = self.cluster.control.node.state() == NodeState::Joining;
         lock(&self.cluster.news.meter).observe(&status, is_joining, self.cluster.clock.now());
+        self.snapshots.on_status(&status);
         self.node.show(status);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dynomite_base::lock;
 use dynomite_base::stats::render::{Section, Sections};
-use dynomite_log::{NodeId, PeerLag, Status, Version};
+use dynomite_log::{NodeId, Obstacle, PeerLag, Status, Version};
 use dynomite_replication::Environment as _;
 use dynomite_ring::{Node, Place};
 use dynomite_state::Phase;
@@ -35,10 +35,10 @@ impl ShownLog {
 }
 
 fn code_of(status: &Status) -> LogCode {
-    match status.obstacle.as_deref() {
-        Some(Status::DISK_FAILED) => LogCode::DiskFailed,
-        Some(Status::DIVERGED) => LogCode::Diverged,
-        Some(_) if status.is_behind => LogCode::Behind,
+    match &status.obstacle {
+        Some(one) if one.cause == Status::DISK_FAILED => LogCode::DiskFailed,
+        Some(one) if one.cause == Status::DIVERGED => LogCode::Diverged,
+        Some(one) if one.is_only_behind => LogCode::Behind,
         Some(_) => LogCode::NotReady,
         None if status.write_refusal.is_some() => LogCode::ReadOnly,
         None => LogCode::Ready,
@@ -50,7 +50,7 @@ impl Sections for ShownLog {
         let (mut status, nodes) = (lock(&self.status).clone(), lock(&self.nodes).clone());
         // A writer without shards names an obstacle, so it has not shown its status yet.
         if status.shards == 0 {
-            status.obstacle.get_or_insert_with(|| "the log is being opened".to_owned());
+            status.obstacle.get_or_insert_with(|| Obstacle::new("the log is being opened"));
         }
         // The ring has this node at `dyn_listen`, which may be 0.0.0.0.
         let (own, advertised) =
@@ -77,7 +77,7 @@ impl Sections for ShownLog {
             Phase::Log | Phase::Ending => {
                 let rejecting =
                     nodes.iter().find(|(_, node)| self.cluster.status(node).is_some_and(|peer| peer.rejects()));
-                let state = match (status.obstacle.clone(), rejecting) {
+                let state = match (status.obstacle.clone().map(|one| one.cause), rejecting) {
                     (Some(why), Some((id, _))) => {
                         format!("{why}; {} runs and has no link: check peer_tls and peer_allow", name(id))
                     }
@@ -158,7 +158,7 @@ impl Sections for ShownLog {
         section.gauge(
             "saving",
             "1 while the datastore saves the keys that a join, a move or a rebuild has copied",
-            self.snapshots.is_due(&status).into(),
+            self.snapshots.is_saving().into(),
         );
         section.gauge("term", "the last term that this replica has granted", status.term);
         section.gauge("bytes", "the size of the entries that the log keeps", status.bytes as u64);

@@ -3,6 +3,8 @@
 //! Owns: the thread that sends BGSAVE, and waits for its end.
 
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,38 +15,49 @@ use dynomite_replication::{ClusterEnvironment as _, Conversation};
 
 use crate::daemon::cluster::Cluster;
 
-/// The thread looks at the log, and at a save in progress, so often.
+/// The thread asks so often whether a save has ended.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// The log's counts at the last look that has left no rebuild in progress, and no save to make.
-#[derive(Default)]
-pub struct Snapshots(Mutex<Counts>);
+pub struct Snapshots {
+    /// The counts of the last status without a rebuild in progress.
+    counts: Mutex<Counts>,
+    /// The saves that are requested and have not ended.
+    pending: Arc<AtomicUsize>,
+    requests: Sender<()>,
+}
 
 impl Snapshots {
-    pub fn start(cluster: Arc<Cluster>, status: Arc<Mutex<Status>>) -> io::Result<Arc<Snapshots>> {
-        let snapshots = Arc::new(Snapshots::default());
-        let own = snapshots.clone();
+    pub fn start(cluster: Arc<Cluster>) -> io::Result<Snapshots> {
+        let (pending, (requests, received)) = (Arc::new(AtomicUsize::new(0)), channel());
+        let snapshots = Snapshots { counts: Mutex::default(), pending: pending.clone(), requests };
         let run = move || {
-            loop {
-                std::thread::sleep(PERIOD);
-                let status = lock(&status).clone();
-                if own.is_due(&status) {
-                    take(&cluster);
-                }
-                if !status.is_rebuilding {
-                    *lock(&own.0) = status.counts;
-                }
+            while received.recv().is_ok() {
+                // One save serves all rebuilds that have ended before it begins.
+                let served = 1 + received.try_iter().count();
+                take(&cluster);
+                pending.fetch_sub(served, Ordering::SeqCst);
             }
         };
         std::thread::Builder::new().name("snapshots".to_owned()).spawn(run)?;
         Ok(snapshots)
     }
 
-    /// Returns true from the end of a rebuild that has copied keys until the datastore has saved them, or has failed to.
-    pub fn is_due(&self, status: &Status) -> bool {
-        let (now, saved) = (&status.counts, lock(&self.0));
-        let has_copied = now.rebuilds != saved.rebuilds && now.keys_copied != saved.keys_copied;
-        has_copied && status.restarts_from_save && !status.is_rebuilding
+    /// Requests a save if a rebuild that has copied keys has ended. Call it before the status is shown, so that a command
+    /// sees no gap between the rebuild and the save.
+    pub fn on_status(&self, status: &Status) {
+        if status.is_rebuilding {
+            return;
+        }
+        let (now, before) = (&status.counts, std::mem::replace(&mut *lock(&self.counts), status.counts.clone()));
+        if now.rebuilds != before.rebuilds && now.keys_copied != before.keys_copied && status.restarts_from_save {
+            self.pending.fetch_add(1, Ordering::SeqCst);
+            _ = self.requests.send(());
+        }
+    }
+
+    /// Returns true from the end of such a rebuild until the datastore has saved its keys, or has failed to.
+    pub fn is_saving(&self) -> bool {
+        self.pending.load(Ordering::SeqCst) > 0
     }
 }
 

@@ -79,7 +79,9 @@ impl World {
         let (phase, state) = (shared.mode.phase(), shared.node.state());
         let why = match phase {
             _ if wanted.map_or(shared.mode.is_changing(), |wanted| wanted != phase) => shared.mode.objection(),
-            Phase::Log if status.obstacle.is_some() || status.leader.is_none() => status.obstacle.clone(),
+            Phase::Log if status.obstacle.is_some() || status.leader.is_none() => {
+                status.obstacle.clone().map(|one| one.cause)
+            }
             _ if state != NodeState::Normal || !node.is_connected() => None,
             _ if !shared.hints.places(0).is_empty() => Some("it has hints".to_owned()),
             _ if shared.datastore.fault().is_some() => Some("its datastore is not read".to_owned()),

@@ -88,6 +88,8 @@ pub struct Inflow {
     pub rebuild_keys: Option<u64>,
     /// A replica is fetching or applying entries that it has missed.
     pub is_catching_up: bool,
+    /// Another replica of the datacenter gets the data over the distance first.
+    pub has_forerunner: bool,
     pub entries_applied: u64,
     /// The entries of all reachable logs that the datastore lacks.
     pub entries_missing: u64,
@@ -99,6 +101,7 @@ impl Inflow {
             self.rebuild_keys = Some(keys.saturating_add(self.rebuild_keys.unwrap_or(0)));
         }
         self.is_catching_up |= shard.is_catching_up;
+        self.has_forerunner |= shard.has_forerunner;
         self.entries_applied += shard.entries_applied;
         self.entries_missing += shard.entries_missing;
     }
@@ -112,13 +115,26 @@ pub struct Impairment {
     pub readiness: Option<&'static str>,
 }
 
+/// Why a node's datastore must not be read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Obstacle {
+    pub cause: String,
+    /// The replicas still execute calls, because they only catch up.
+    pub is_only_behind: bool,
+}
+
+impl Obstacle {
+    /// Returns an obstacle with which the replicas execute no calls.
+    pub fn new(cause: &str) -> Obstacle {
+        Obstacle { cause: cause.to_owned(), is_only_behind: false }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     pub impairment: Option<Impairment>,
-    /// Why this node's datastore must not be read. `None`: it may.
-    pub obstacle: Option<String>,
-    /// The replicas execute calls despite the obstacle, because they only catch up.
-    pub is_behind: bool,
+    /// `None`: this node's datastore may be read.
+    pub obstacle: Option<Obstacle>,
     /// Why this node serves only reads. No other replica of the datacenter takes writes either.
     pub write_refusal: Option<String>,
     /// The shards that this node owns, and those that it still has although it no longer owns them.
@@ -177,17 +193,14 @@ impl Status {
         "the datastore has writes that cannot be merged with those of the other replicas: see `dynomite admin check`";
     /// The words with which operators see `write_refusal`.
     pub const READ_ONLY: &str = "ready only for reads, because";
-    /// The `obstacle` of a node whose disk is full or broken.
+    /// The cause of the obstacle at a node whose disk is full or broken.
     pub const DISK_FAILED: &str = "the log's file cannot be written";
 
     /// Adds the state of a shard that this node owns.
     pub(crate) fn add(&mut self, shard: Status) {
         self.leader = if self.shards == 0 { shard.leader } else { shard.leader.and(self.leader) };
         (self.shards, self.shards_led) = (self.shards + 1, self.shards_led + shard.shards_led);
-        if shard.obstacle.is_some() {
-            self.is_behind = shard.is_behind && (self.is_behind || self.obstacle.is_none());
-        }
-        self.obstacle = self.obstacle.take().or(shard.obstacle);
+        self.obstacle = self.obstacle.take().into_iter().chain(shard.obstacle).min_by_key(|one| one.is_only_behind);
         self.write_refusal = self.write_refusal.take().or(shard.write_refusal);
         self.term = self.term.max(shard.term);
         for (all, ids) in [(&mut self.awaited, shard.awaited), (&mut self.diverged_from, shard.diverged_from)] {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Replica;
 use super::apply::flush::Listing;
 use crate::base::rules::Rule;
-use crate::context::status::{Inflow, PeerLag, Status};
+use crate::context::status::{Inflow, Obstacle, PeerLag, Status};
 use crate::model::entry::Entry;
 use crate::model::fault::Fault;
 use crate::model::members::Member;
@@ -187,6 +187,7 @@ impl Replica {
         Inflow {
             rebuild_keys,
             is_catching_up: is_catching_up && phase.is_whole(),
+            has_forerunner: view.has_forerunner(),
             entries_applied: entries(applied).beyond(&Vector::default()),
             entries_missing: entries(&available).beyond(applied),
         }
@@ -214,9 +215,9 @@ impl Replica {
             }
         };
         let why = self.why_unable(view).map(str::to_owned);
+        let obstacle = |cause| Obstacle { cause, is_only_behind: self.fitness(view) == Fitness::Behind };
         Status {
-            obstacle: why.clone().filter(|_| !self.is_read_only(view)),
-            is_behind: why.is_some() && self.fitness(view) == Fitness::Behind,
+            obstacle: why.clone().filter(|_| !self.is_read_only(view)).map(obstacle),
             write_refusal: why.filter(|_| self.is_read_only(view)),
             leader: self.state.election.leader(view),
             shards_led: self.state.election.led_term().iter().count(),
