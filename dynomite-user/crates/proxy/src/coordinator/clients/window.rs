@@ -9,8 +9,11 @@ use dynomite_base::Moment;
 use dynomite_log::{REPLY_BYTES, is_costly, limit_by_size};
 use dynomite_protocol::{Flags, Kind, Request, Routing};
 
-/// Both limits begin here, and grow at most by this factor in a step.
-const FIRST_REQUESTS: usize = 64;
+/// The limits begin here. The first replies may have a megabyte each, and the leader's writer must pass them on well within
+/// its lease.
+const FIRST_REQUESTS: usize = 16;
+const FIRST_COSTLY: usize = 64;
+/// The limits grow at most by this factor in a step.
 const GROWTH: usize = 8;
 /// The costly requests of a round aim at this part of the time limit.
 const TIMEOUT_DIVISOR: u32 = 16;
@@ -38,7 +41,7 @@ impl Default for Window {
             requests_max: FIRST_REQUESTS,
             replies: 0,
             bytes: 0,
-            costly_max: FIRST_REQUESTS,
+            costly_max: FIRST_COSTLY,
             costly: 0,
             is_full: false,
             round_began: Moment(0),
@@ -124,16 +127,16 @@ mod tests {
     #[test]
     fn long_replies_narrow_the_window_and_the_budget_bounds_it() {
         let costs = [10, 1 << 20, 20 << 20, 5, 5].map(|bytes| (bytes, 1));
-        assert_eq!(rounds("GET", 1024, costs), [64, 512, 8, 1, 8]);
-        assert_eq!(rounds("GETEX", 25, costs), [25, 25, 8, 1, 8]);
+        assert_eq!(rounds("GET", 1024, costs), [16, 128, 8, 1, 8]);
+        assert_eq!(rounds("GETEX", 25, costs), [16, 25, 8, 1, 8]);
         assert_eq!(rounds("INCR", 25, [(5, 1)]), [2000]);
     }
 
     #[test]
     fn only_costly_requests_follow_their_time() {
         let costs = [8000, 8000, 1, 1].map(|micros| (5, micros));
-        assert_eq!(rounds("SORT", 1024, costs), [64, 25, 25, 193]);
-        assert_eq!(rounds("SORT", 25, [(5, 100_000); 2]), [25, 9]);
-        assert_eq!(rounds("GET", 1024, costs), [64, 512, 1024, 1024]);
+        assert_eq!(rounds("SORT", 1024, costs), [16, 24, 24, 185]);
+        assert_eq!(rounds("SORT", 25, [(5, 100_000); 2]), [16, 9]);
+        assert_eq!(rounds("GET", 1024, costs), [16, 128, 1024, 1024]);
     }
 }
