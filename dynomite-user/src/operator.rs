@@ -77,6 +77,15 @@ fn node_of(arguments: &CommandLine) -> anyhow::Result<(String, u16, Operator)> {
     Ok((host.unwrap_or_else(|| configured.local_host().to_owned()), port, operator))
 }
 
+/// Waits until the node has read a seed file that `init` has just changed. Before that, the node expects no new member.
+fn await_seeds(arguments: &CommandLine) {
+    let loaded = config::load_for_operator(&arguments.conf_file())
+        .or_else(|_| config::load_for_operator(config::INSTALLED_FILE.as_ref()));
+    if let Some(file) = loaded.ok().and_then(|loaded| loaded.config.seed_file) {
+        std::thread::sleep(dynomite_cluster::seeds::file::time_until_noticed(&file));
+    }
+}
+
 /// The options that only `admin` has.
 #[derive(Clone, Copy)]
 pub struct Flags {
@@ -137,6 +146,9 @@ pub fn admin(arguments: &CommandLine, words: &[String], flags: Flags) -> anyhow:
         Ok(node) => node,
         Err(why) => return Ok(fail(MISUSED, &format!("{why:#}"))),
     };
+    if arguments.wait && name == "check" {
+        await_seeds(arguments);
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let target = (host.as_str(), port, &operator);
     let Some(question) = question.filter(|_| !flags.for_all) else {

@@ -28,9 +28,6 @@ fn a_check_waits_for_an_expected_node() {
     let Some(()) = site.start_healthy(&hosts) else { return };
     let file = site.file(hosts[0]);
     run(&file, &format!("init {} dc/r3={}", root.path().join("c").display(), new.0), 0);
-    until("the node is expected", || {
-        String::from_utf8_lossy(&command(&file, "admin check").output().unwrap().stdout).contains("has not joined")
-    });
     let verdict = assert_waits(&file, "admin check --wait", || _ = site.start(&[new]));
     assert!(verdict.contains("healthy: 4 members"), "{verdict}");
 }

@@ -92,6 +92,15 @@ impl File {
     }
 }
 
+/// Returns how long a running node may still need to notice the last change of this file.
+#[expect(clippy::disallowed_methods, reason = "the age of a file is measured by the clock of the machine")]
+pub fn time_until_noticed(path: &Path) -> Duration {
+    let written = fs::metadata(path).and_then(|found| found.modified()).ok();
+    let age = written.and_then(|written| SystemTime::now().duration_since(written).ok());
+    // The node needs two looks, and then time to show the new seeds.
+    age.map_or(Duration::ZERO, |age| (3 * PERIOD).saturating_sub(age))
+}
+
 /// Reads a list without errors. One bad line makes the whole file bad: an operator writes it, and can correct it.
 fn read(path: &Path) -> Result<SeedList, String> {
     let list = list::parse(text_file::read(path, list::BYTES_MAX)?.as_bytes())?;

@@ -7,7 +7,7 @@
 
 mod dns;
 mod dns_client;
-mod file;
+pub mod file;
 pub mod florida;
 mod introduction;
 pub mod list;
