@@ -15,6 +15,11 @@ pub struct Args {
 }
 
 pub fn run(args: Args) -> Result<()> {
+    // The help needs no tools and no optimized build.
+    if args.rest.iter().any(|word| word == "--help" || word == "-h") {
+        let bench = build::program("dynomite-bench", "bench", "dev")?;
+        return shell::run(shell::program(&bench.to_string_lossy()).args(args.rest));
+    }
     unpacked::provide(&[unpacked::REDIS, unpacked::MEMCACHED])?;
     // Most benchmarks work without these programs.
     system::bring(system::BENCH);
