@@ -141,7 +141,7 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
     }
     let trouble = report.server.why_not_ready(NotReadyCode::CannotJoinLog);
     if let Some(why) = trouble {
-        found.problem(address, why, "see docs/log.md");
+        found.problem(address, why, "see docs/log.md#a-node-that-cannot-use-the-log");
     }
     match (report.state.as_str(), member.progress()) {
         _ if trouble.is_some() => {}
@@ -184,8 +184,7 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
     }
     // These causes have their own lines.
     let explains_lag = trouble.is_some() || figures.is_datastore_up == Some(false) || member.is_busy();
-    if let Some(lag) = member.lag.filter(|lag| *lag >= LAG_SECONDS && !explains_lag)
-    {
+    if let Some(lag) = member.lag.filter(|lag| *lag >= LAG_SECONDS && !explains_lag) {
         let finding = format!("the replica has lacked writes for {}", duration(lag));
         found.problem(address, finding, "check its links and its datastore if that grows");
     }

@@ -30,9 +30,8 @@ const CALLERS_TIMEOUT: Duration = Duration::from_millis(2500);
 const REFUSAL_PERIOD: Duration = Duration::from_secs(1);
 const LACKS_RACKS: &str = "its ring has one rack, but its cluster has had several; check its seeds and DNS, or start it \
                            once with replication: plain if the other racks are gone for good";
-const HAS_FOREIGN_KEYS: &str =
-    "its datastore has other keys, which `dynomite import --missing` copies into the cluster, and \
-     `dynomite admin rebuild` then replaces";
+const HAS_FOREIGN_KEYS: &str = "its datastore has other keys, which `dynomite import --missing` copies into the cluster; give it that \
+     datastore's URL once for each database, because `dynomite admin rebuild` then deletes what the cluster lacks";
 const MERGES_KEYS: &str = "it first gives the cluster the keys that it has written alone, which needs a quorum";
 
 /// Returns why `replication: auto` has no log on this ring.

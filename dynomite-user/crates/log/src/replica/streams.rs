@@ -235,7 +235,8 @@ impl Replica {
         self.repair.losses.last = self.repair.losses.last.max(report.history.loss);
         // The newest entries are probably on their way. But the last ones that a forerunner has fetched are not, and this
         // replica would otherwise fetch them over the distance before the next report.
-        let has_caught_up = |before: &&ReplicaReport| before.history.is_fed_from_afar && !report.history.is_fed_from_afar;
+        let has_caught_up =
+            |before: &&ReplicaReport| before.history.is_fed_from_afar && !report.history.is_fed_from_afar;
         let due = before.filter(|before| !has_caught_up(before)).unwrap_or(report);
         if !self.state.log.logged().includes(&due.logged) && !self.streams.ahead.contains(&from) {
             self.streams.ahead.push(from);

@@ -279,8 +279,7 @@ impl Phase {
                 "the datastore waits for a complete replica, or for all replicas and its rack"
             }
             Stage::Foreign => {
-                "the datastore has keys that are not from this cluster: `dynomite import --missing` copies them into it, \
-                 and `dynomite admin rebuild` then replaces them"
+                "the datastore has keys that are not from this cluster: `dynomite import --missing` copies them into it"
             }
             Stage::SetAside(_) => Status::DIVERGED,
             Stage::Rebuilding(_) => "the datastore is being rebuilt from another replica",
