@@ -144,6 +144,10 @@ impl Replica {
         self.session.flight().is_some() || self.session.is_greeting()
     }
 
+    pub fn is_writing_marker(&self) -> bool {
+        self.session.flight().is_some_and(|flight| flight.marker.is_some())
+    }
+
     /// Takes the replica out of a report if its log cannot merge with this one.
     pub fn screen(&mut self, from: NodeId, report: &mut Report, view: &View) {
         let (offer, is_whole) = (self.state.log.offer(), self.state.phase.is_whole());

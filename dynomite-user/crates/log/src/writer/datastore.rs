@@ -245,10 +245,12 @@ impl Writer {
         if !self.out.older_files.is_empty() {
             return;
         }
+        // A batch in progress writes its keys and its marker before a new replica counts the datastore's keys.
+        let has_markers = !markers.is_empty() || self.replicas().any(|(replica, _)| replica.is_writing_marker());
         self.each(|shard| {
             let tokens = marker_of(shard).map_or(shard.tokens(), |(tokens, _)| tokens).clone();
             let waiting = shard.replica.as_mut().filter(|replica| Replica::is_down(replica));
-            waiting.into_iter().for_each(|replica| replica.connect(&tokens, !markers.is_empty(), &mut shard.cx));
+            waiting.into_iter().for_each(|replica| replica.connect(&tokens, has_markers, &mut shard.cx));
         });
     }
 }
