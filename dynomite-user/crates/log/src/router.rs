@@ -11,6 +11,7 @@ mod division;
 pub mod health;
 mod outcomes;
 mod precedence;
+mod reads;
 mod remote;
 mod resting;
 mod task;
@@ -26,6 +27,7 @@ use dynomite_protocol::resp::repair::Sha;
 
 use self::acknowledged::Acknowledged;
 use self::choice::{Choice, choose};
+use self::reads::Reads;
 use self::resting::Resting;
 use self::task::{Blocking, Sender, State, Task, Tasks};
 use crate::base::coverage::Branch;
@@ -62,8 +64,8 @@ pub struct Router {
     repeatable: SortedMap<NodeId, VecDeque<u64>>,
     /// The tasks of other nodes' blocking commands, by their senders and ids.
     waits: BTreeMap<(NodeId, u64), u64>,
-    /// The senders and ids of the other calls without writes that are in progress here.
-    reads: BTreeSet<(NodeId, u64)>,
+    /// The other calls of other nodes that have no writes.
+    reads: Reads,
     /// The blocking commands of this node: their clients, and their tasks.
     clients: BTreeSet<(u64, u64)>,
     calls_sent: u64,

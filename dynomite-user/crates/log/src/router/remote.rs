@@ -20,8 +20,8 @@ use crate::transport::message::{Message, Receipt, Route, UNANSWERED};
 /// A node that passes a call on has its answer before the sender's deadline.
 const HOP_TIME: Duration = Duration::from_millis(50);
 /// A short call without an answer is repeated so often.
-const REPEAT_AFTER: Duration = Duration::from_millis(500);
-const SHORT_BYTES: usize = 16 << 10;
+pub(super) const REPEAT_AFTER: Duration = Duration::from_millis(500);
+pub(super) const SHORT_BYTES: usize = 16 << 10;
 /// A write whose link has broken waits so long for a new link to the same process.
 const RELINK_TIME: Duration = Duration::from_millis(200);
 
@@ -152,9 +152,8 @@ impl Router {
             // The first message may reach another process than its sender has expected. It is not repeated there.
             Some(receipt) => cx.calls.on_call(from, id, receipt, cx.view.now),
             None if call.has_writes || call.wait.is_some() || id == UNANSWERED => Arrival::First,
-            // A read that waits for a busy datastore is sent again, and a second execution would add to the load.
             None => {
-                let is_new = self.reads.insert((from, id));
+                let is_new = self.reads.on_arrival((from, id), cx.now);
                 if is_new { Arrival::First } else { Arrival::Repeated(None) }
             }
         };
