@@ -141,7 +141,7 @@ fn compare(store: &mut Store, redis: &mut Client, command: &[String], history: &
         return;
     }
     let pairs = is(UNORDERED_PAIRS);
-    // `sort … by nosort` of a set, and ties, have no defined order either, but no template uses them.
+    // `sort … by` of a set has no defined order for equal weights either, but no template uses it.
     let (ours, theirs) = match pairs || is(UNORDERED) {
         true => (sorted(ours, pairs), sorted(theirs, pairs)),
         false => (ours, theirs),
@@ -170,6 +170,24 @@ fn random_commands() {
             compare(&mut store, &mut redis, &command, &history);
             history += &format!("{command:?}\n");
         }
+    }
+}
+
+#[test]
+fn equal_weights_are_sorted_alike() {
+    let Some(redis) = redis(&["--databases", "1"]) else { return };
+    let (mut store, mut redis) = (Store::default(), redis.client());
+    for command in [
+        "rpush l 3 1 4 2",
+        "sort l by w*",
+        "sort l by w* alpha",
+        "sort l by w* alpha desc",
+        "mset w3 a\0z w1 a\0b",
+        "sort l by w* alpha",
+        "sort l by w* alpha store stored",
+        "lrange stored 0 -1",
+    ] {
+        compare(&mut store, &mut redis, &command.split(' ').map(str::to_string).collect::<Vec<_>>(), "");
     }
 }
 

@@ -1,5 +1,7 @@
 //! SORT.
 
+use std::cmp::Ordering;
+
 use dynomite_protocol::resp::encode;
 
 use super::arguments::{Argv, bulk_or_null, count, integer, is};
@@ -64,7 +66,12 @@ fn run(store: &mut Store, arguments: Argv<'_>, may_store: bool, out: &mut Vec<u8
     let elements: Vec<Vec<u8>> = match store.value(arguments[1]) {
         None => Vec::new(),
         Some(Value::List(list)) => list.iter().cloned().collect(),
-        Some(Value::Set(set)) => set.keys().map(<[u8]>::to_vec).collect(),
+        Some(Value::Set(set)) => {
+            // Elements with equal weights keep this order, which must not depend on the hash table.
+            let mut members: Vec<Vec<u8>> = set.keys().map(<[u8]>::to_vec).collect();
+            members.sort_unstable();
+            members
+        }
         Some(Value::Sorted(sorted)) => sorted.iter().map(|ranked| ranked.member.clone()).collect(),
         Some(_) => return Err(WRONG_TYPE),
     };
@@ -125,16 +132,20 @@ fn order(
         weighed.push((weight, number, element));
     }
     weighed.sort_by(|left, right| {
-        let weights = match query.as_text {
-            true => left.0.cmp(&right.0),
-            false => left.1.partial_cmp(&right.1).unwrap_or(std::cmp::Ordering::Equal),
+        // As in Redis, elements with equal texts keep their order, and those with equal numbers follow their bytes.
+        let order = match (query.as_text, query.target) {
+            (true, Some(_)) => left.0.cmp(&right.0),
+            (true, None) => left.0.as_deref().map(c_string).cmp(&right.0.as_deref().map(c_string)),
+            (false, _) => left.1.partial_cmp(&right.1).unwrap_or(Ordering::Equal).then_with(|| left.2.cmp(&right.2)),
         };
-        // Elements with equal weights are ordered by their bytes, so that the order is deterministic. Without BY such
-        // texts are identical.
-        let order = weights.then_with(|| left.2.cmp(&right.2));
         if query.descending { order.reverse() } else { order }
     });
     Ok(weighed.into_iter().map(|(_, _, element)| element).collect())
+}
+
+/// Returns the part of a text that Redis compares when it does not store the result.
+fn c_string(text: &[u8]) -> &[u8] {
+    text.split(|&byte| byte == 0).next().unwrap_or_default()
 }
 
 /// Looks up a pattern for an element: `weight_*` is a key, `object_*->field` a field of a hash, `#` the element itself.
