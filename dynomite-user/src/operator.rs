@@ -4,6 +4,7 @@
 mod members;
 
 use std::io::{self, Write as _};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -27,8 +28,15 @@ const MISUSED: u8 = 2;
 /// There was no answer.
 const UNREACHED: u8 = 3;
 
-/// Returns where the node of this configuration is asked, and what permits to change it.
-fn operator_of(loaded: LoadedConfig) -> anyhow::Result<(HostPort, Operator)> {
+/// The node that a command asks.
+struct AskedNode {
+    stats: HostPort,
+    /// What permits to change the node.
+    operator: Operator,
+    seed_file: Option<PathBuf>,
+}
+
+fn configured_node(loaded: LoadedConfig) -> anyhow::Result<AskedNode> {
     if loaded.line("admin_token").is_some()
         && loaded.config.admin_token.is_none()
         && std::env::var(ADMIN_TOKEN).is_err()
@@ -41,29 +49,31 @@ fn operator_of(loaded: LoadedConfig) -> anyhow::Result<(HostPort, Operator)> {
         anyhow::bail!("{key} {why}");
     }
     let operator = dynomite_user::daemon::operator_of(&config).map_err(anyhow::Error::msg)?;
-    Ok((config.stats_listen, operator))
+    Ok(AskedNode { stats: config.stats_listen, operator, seed_file: config.seed_file })
 }
 
 /// Returns the node at this host's default port. The installed file has its address and its token, if this user may read them.
-fn default_node(arguments: &CommandLine) -> (HostPort, Operator) {
+fn default_node(arguments: &CommandLine) -> AskedNode {
     let default = HostPort { host: "127.0.0.1".to_owned(), port: 22222 };
     if arguments.stats_addr.is_none()
         && arguments.stats_port.is_none()
         && let Ok(loaded) = config::load_for_operator(config::INSTALLED_FILE.as_ref())
-        && let Ok((address, operator)) = operator_of(loaded)
-        && address.port == default.port
+        && let Ok(mut node) = configured_node(loaded)
+        && node.stats.port == default.port
     {
         // A node takes plaintext from its own host, and its certificate may lack a loopback address.
-        return (address, Operator { tls: None, ..operator });
+        node.operator.tls = None;
+        return node;
     }
-    (default, Operator::default())
+    AskedNode { stats: default, operator: Operator::default(), seed_file: None }
 }
 
 /// Returns the node that is asked, by default the one of the configuration.
-fn node_of(arguments: &CommandLine) -> anyhow::Result<(String, u16, Operator)> {
+fn node_of(arguments: &CommandLine) -> anyhow::Result<AskedNode> {
     let path = arguments.conf_file();
-    let (configured, mut operator) = match arguments.conf_file.is_some() || path.exists() {
-        true => operator_of(config::load_for_operator(&path).map_err(anyhow::Error::from)?)?,
+    let AskedNode { stats: configured, mut operator, seed_file } = match arguments.conf_file.is_some() || path.exists()
+    {
+        true => configured_node(config::load_for_operator(&path).map_err(anyhow::Error::from)?)?,
         false => default_node(arguments),
     };
     // Not an option: other users of the machine see the command line.
@@ -74,16 +84,8 @@ fn node_of(arguments: &CommandLine) -> anyhow::Result<(String, u16, Operator)> {
     let with_port = with_port.filter(|given| given.port != 0);
     let port = arguments.stats_port.or(with_port.as_ref().map(|given| given.port)).unwrap_or(configured.port);
     let host = with_port.map(|given| given.host).or_else(|| arguments.stats_addr.clone());
-    Ok((host.unwrap_or_else(|| configured.local_host().to_owned()), port, operator))
-}
-
-/// Waits until the node has read a seed file that `init` has just changed. Before that, the node expects no new member.
-fn await_seeds(arguments: &CommandLine) {
-    let loaded = config::load_for_operator(&arguments.conf_file())
-        .or_else(|_| config::load_for_operator(config::INSTALLED_FILE.as_ref()));
-    if let Some(file) = loaded.ok().and_then(|loaded| loaded.config.seed_file) {
-        std::thread::sleep(dynomite_cluster::seeds::file::time_until_noticed(&file));
-    }
+    let host = host.unwrap_or_else(|| configured.local_host().to_owned());
+    Ok(AskedNode { stats: HostPort { host, port }, operator, seed_file })
 }
 
 /// The options that only `admin` has.
@@ -142,12 +144,13 @@ pub fn admin(arguments: &CommandLine, words: &[String], flags: Flags) -> anyhow:
         Err(_) if is_of_cluster => None,
         Err(why) => return Ok(fail(MISUSED, &why)),
     };
-    let (host, port, operator) = match node_of(arguments) {
+    let AskedNode { stats: HostPort { host, port }, operator, seed_file } = match node_of(arguments) {
         Ok(node) => node,
         Err(why) => return Ok(fail(MISUSED, &format!("{why:#}"))),
     };
-    if arguments.wait && name == "check" {
-        await_seeds(arguments);
+    if let Some(file) = seed_file.filter(|_| arguments.wait && name == "check") {
+        // The node expects no new member before it has read a seed file that `init` has just changed.
+        std::thread::sleep(dynomite_cluster::seeds::file::time_until_noticed(&file));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let target = (host.as_str(), port, &operator);
@@ -233,7 +236,7 @@ async fn of_cluster(
 
 #[cfg(feature = "top")]
 pub fn top(arguments: &CommandLine) -> anyhow::Result<ExitCode> {
-    let (host, port, operator) = node_of(arguments)?;
+    let AskedNode { stats: HostPort { host, port }, operator, .. } = node_of(arguments)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let question = client::question(&["overview".to_owned()]).map_err(anyhow::Error::msg)?;
     dynomite_user::top::run(move || {
