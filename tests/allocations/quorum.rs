@@ -31,15 +31,6 @@ fn connect(address: SocketAddr) -> TcpStream {
     stream
 }
 
-/// In a cluster's first second the log has its oldest version, in which every read needs a transaction.
-fn has_newest_log(stats: SocketAddr) -> bool {
-    let Ok(mut client) = Client::try_connect(stats) else { return false };
-    client.send(b"GET /info HTTP/1.1\r\nHost: stats\r\nConnection: close\r\n\r\n");
-    let reply = String::from_utf8(client.rest()).expect("text");
-    let info: serde_json::Value = serde_json::from_str(reply.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
-    info["log"]["ready"] == 1 && info["log"]["version"] == info["log"]["version_max"]
-}
-
 pub fn check() {
     let Some(datastores) = (0..3).map(|_| Datastore::redis()).collect::<Option<Vec<_>>>() else { return };
     let lines = ["replication: log", "workers: 1", "read_consistency: dc_quorum", "write_consistency: dc_quorum"];
@@ -48,7 +39,10 @@ pub fn check() {
     let settings = [0, 1, 2].map(|at| cluster::settings(&shape, &places[at], &places, Some(&datastores[at])));
     let follower = settings.each_ref().map(start)[2];
     until("the follower serves", || node::serves(follower, Kind::Redis));
-    until("the log has its newest version", || settings.iter().all(|one| has_newest_log(one.host.port(STATS_PORT))));
+    // In a cluster's first second the log has its oldest version, in which every read needs a transaction.
+    until("the log has its newest version", || {
+        settings.iter().all(|one| node::has_newest_log(one.host.port(STATS_PORT)))
+    });
     let mut direct: Vec<Client> = datastores.iter().map(Datastore::client).collect();
     let value = "v".repeat(100);
     let mut client = Client::connect(follower);

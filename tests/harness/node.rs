@@ -269,12 +269,7 @@ impl Node {
     /// Returns the status and the body of the stats port's reply. `headers`: lines with their ends.
     #[track_caller]
     pub fn http(&self, method: &str, path: &str, headers: &str) -> (u16, String) {
-        let mut client = self.connect(self.stats_address());
-        client.send(format!("{method} {path} HTTP/1.1\r\n{headers}Connection: close\r\n\r\n").as_bytes());
-        let answer = String::from_utf8_lossy(&client.rest()).into_owned();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no body: {answer:?}"));
-        let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
-        (status, body.to_string())
+        http(self.connect(self.stats_address()), method, path, headers)
     }
 
     /// Returns the first sample of a metric, whatever its labels are.
@@ -286,7 +281,7 @@ impl Node {
 
     /// Returns true if the log uses the newest version that this node knows.
     pub fn has_newest_log(&self) -> bool {
-        self.metric("dynomite_log_version") == Some(self.stat("version_max"))
+        within(self.settings.netns.as_deref(), || has_newest_log(self.stats_address()))
     }
 
     /// Returns a number from the stats document, at any position in it.
@@ -365,6 +360,23 @@ impl Drop for Node {
 fn number(info: &str, name: &str) -> Option<u64> {
     let (_, rest) = info.split_once(&format!("\"{name}\":"))?;
     rest.split([',', '}', '\n']).next()?.trim().parse().ok()
+}
+
+#[track_caller]
+fn http(mut client: Client, method: &str, path: &str, headers: &str) -> (u16, String) {
+    client.send(format!("{method} {path} HTTP/1.1\r\n{headers}Connection: close\r\n\r\n").as_bytes());
+    let answer = String::from_utf8_lossy(&client.rest()).into_owned();
+    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no body: {answer:?}"));
+    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
+    (status, body.to_string())
+}
+
+/// Returns true if the log of the node with this stats port is ready, and uses the newest version that the node knows.
+pub fn has_newest_log(stats: SocketAddr) -> bool {
+    let Ok(client) = Client::try_connect(stats) else { return false };
+    let info = http(client, "GET", "/info", "Host: stats\r\n").1;
+    let log = &serde_json::from_str::<serde_json::Value>(&info).expect("JSON")["log"];
+    log["ready"] == 1 && log["version"] == log["version_max"]
 }
 
 /// Returns true if a client gets a reply at this address.
