@@ -32,10 +32,13 @@ pub fn skip(reason: &str) {
     }
 }
 
+/// Searches PATH. The launchers of the tools come first, unless PATH gives them another place.
 pub fn find(program: &str) -> Option<PathBuf> {
-    let path = env::var_os("PATH").unwrap_or_default();
-    std::iter::once(tools().join("path"))
-        .chain(env::split_paths(&path))
+    let path: Vec<PathBuf> = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
+    let launchers = Some(tools().join("path")).filter(|launchers| !path.contains(launchers));
+    launchers
+        .into_iter()
+        .chain(path)
         .chain(["/usr/sbin".into()])
         .map(|directory| directory.join(program))
         .find(|file| file.is_file())
