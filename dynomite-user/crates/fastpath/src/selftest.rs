@@ -287,7 +287,7 @@ impl TrialFlow {
         let sent = self.flow.view().sent;
         self.client.write_all(request)?;
         let mut got = vec![0; request.len()];
-        self.store.read_exact(&mut got)?;
+        Blocking(&self.store).read_exact(&mut got)?;
         hold!(got == request, "the datastore was asked {:?}", words(&got));
         hold!(self.flow.view().sent == sent + 1, "counted {} requests", self.flow.view().sent);
         Ok(())
@@ -400,6 +400,22 @@ fn answer_all(node: &TcpStream, flow: &mut Flow, reply: &[u8]) -> TrialResult {
     Ok(())
 }
 
+/// Reads from a blocking socket that is in a sockmap. There, the kernel ends a read with EAGAIN at any wake-up without data.
+/// Datastores and the daemon never block, so only the self-test's ends meet that.
+struct Blocking<'a>(&'a TcpStream);
+
+impl Read for Blocking<'_> {
+    fn read(&mut self, space: &mut [u8]) -> io::Result<usize> {
+        let give_up_at = Instant::now() + TIMEOUT;
+        loop {
+            match self.0.read(space) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock && Instant::now() < give_up_at => {}
+                result => return result,
+            }
+        }
+    }
+}
+
 fn wait_readable(socket: &impl AsFd) -> TrialResult {
     hold!(is_readable(socket, TIMEOUT)?, "nothing woke the daemon");
     Ok(())
@@ -466,6 +482,20 @@ fn commands() -> Vec<(Name, CommandRow)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_blocking_read_outlasts_a_wake_up_without_data() {
+        let (reader, mut writer) = Rig::pair().expect("a connection");
+        // A short timeout ends a read with the same error as such a wake-up.
+        reader.set_read_timeout(Some(Duration::from_millis(1))).expect("a timeout");
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                std::thread::sleep(Duration::from_millis(50));
+                writer.write_all(b"late").expect("written");
+            });
+            assert_eq!(Blocking(&reader).read(&mut [0; 8]).ok(), Some(4));
+        });
+    }
 
     #[test]
     fn errors_of_the_system_come_with_advice() {

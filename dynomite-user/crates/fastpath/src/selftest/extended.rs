@@ -12,8 +12,8 @@ use super::super::DatastoreProtocol::{Memcache, Resp};
 use super::super::{KernelRouting, OwnedKeys, Turn};
 use super::trials::{FlowTrial, echo, pass, relayed};
 use super::{
-    CHECK_INTERVAL, Rig, TIMEOUT, TrialError, TrialResult, answer_all, bulk, commands, get, hold, is_readable, until,
-    words,
+    Blocking, CHECK_INTERVAL, Rig, TIMEOUT, TrialError, TrialResult, answer_all, bulk, commands, get, hold,
+    is_readable, until, words,
 };
 
 pub(crate) const TRIALS: &[FlowTrial] = &[
@@ -111,7 +111,7 @@ fn mixed(rig: &Rig) -> TrialResult {
         // The datastore answers each GET with a value derived from its key.
         scope.spawn(move || {
             let mut space = [0; 4096];
-            while let Ok(count @ 1..) = store.read(&mut space) {
+            while let Ok(count @ 1..) = Blocking(&store).read(&mut space) {
                 let request = words(&space[..count]);
                 let number = request.split("\r\n").nth(4).unwrap_or_default();
                 if store.write_all(&answer(number)).is_err() {

@@ -10,7 +10,7 @@ use dynomite_common::local::STREAK_MIN;
 use socket2::SockRef;
 
 use super::super::{ClientEnd, ClientShortcut, FlowProgress, LocalSettings, LocalUse, Released, lock};
-use super::{Rig, TIMEOUT, TrialError, TrialFlow, TrialResult, bulk, get, hold, set, until, wait_readable};
+use super::{Blocking, Rig, TIMEOUT, TrialError, TrialFlow, TrialResult, bulk, get, hold, set, until, wait_readable};
 
 pub type LocalTrial = (&'static str, fn(&Rig) -> TrialResult);
 
@@ -102,7 +102,7 @@ fn line_with_reply(rig: &Rig) -> Result<TrialFlow, TrialError> {
 }
 
 fn confirm(line: &mut TrialFlow) -> TrialResult {
-    line.store.read_exact(&mut [0; b"*1\r\n$4\r\nPING\r\n".len()])?;
+    Blocking(&line.store).read_exact(&mut [0; b"*1\r\n$4\r\nPING\r\n".len()])?;
     line.store.write_all(b"+PONG\r\n")?;
     until("the confirmation does not arrive", || Ok(matches!(line.flow.on_event(), FlowProgress::Confirmed)))
 }
@@ -248,7 +248,7 @@ fn hot_keys(rig: &Rig) -> TrialResult {
             hold!(line.client.write(&request)? == request.len(), "write returns another length");
             let is_hot = rig.times(super::Reason::LocalHot) > before;
             if !is_hot {
-                line.store.read_exact(&mut vec![0; request.len()])?;
+                Blocking(&line.store).read_exact(&mut vec![0; request.len()])?;
                 line.store.write_all(&reply)?;
             }
             line.receives(&reply).map(|()| is_hot)

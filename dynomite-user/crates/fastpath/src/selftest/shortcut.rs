@@ -12,7 +12,9 @@ use dynomite_common::pair::End;
 use socket2::SockRef;
 
 use super::super::{FastPath, Shortcut};
-use super::{ATTACH_TIMEOUT, TIMEOUT, TrialError, TrialResult, UNSEEN, hold, until, until_within, wait_readable};
+use super::{
+    ATTACH_TIMEOUT, Blocking, TIMEOUT, TrialError, TrialResult, UNSEEN, hold, until, until_within, wait_readable,
+};
 
 pub type ShortcutTrial = (&'static str, fn(&ShortcutRig) -> TrialResult);
 
@@ -103,7 +105,7 @@ impl TrialShortcut {
 
 fn receives(end: &mut TcpStream, bytes: &[u8]) -> TrialResult {
     let mut got = vec![0; bytes.len()];
-    end.read_exact(&mut got)?;
+    Blocking(end).read_exact(&mut got)?;
     same(&got, bytes)
 }
 
@@ -231,11 +233,11 @@ fn half_closed(rig: &ShortcutRig) -> TrialResult {
         speaker.shutdown(Shutdown::Write)?;
         wait_readable(&hearer)?;
         receives(&mut hearer, b"the last words")?;
-        hold!(hearer.read(&mut [0])? == 0, "no end");
+        hold!(Blocking(&hearer).read(&mut [0])? == 0, "no end");
         hearer.write_all(b"an answer")?;
         receives(&mut speaker, b"an answer")?;
         drop(hearer);
-        hold!(speaker.read(&mut [0])? == 0, "no end of the other direction");
+        hold!(Blocking(&speaker).read(&mut [0])? == 0, "no end of the other direction");
     }
     Ok(())
 }
