@@ -73,6 +73,9 @@ fn the_session_of_the_readme_works() {
 
 #[test]
 fn the_tour_of_the_fast_path_works() {
+    if !nix::unistd::geteuid().is_root() {
+        return dynomite_tests::need::skip("loading programs into the kernel needs root");
+    }
     if let Err(off) = dynomite_fastpath::probe::can_load() {
         return dynomite_tests::need::skip(&off.to_string());
     }
