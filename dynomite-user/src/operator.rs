@@ -31,7 +31,7 @@ const UNREACHED: u8 = 3;
 /// The node that a command asks.
 struct AskedNode {
     stats: HostPort,
-    /// What permits to change the node.
+    /// The credentials for changes of the node.
     operator: Operator,
     seed_file: Option<PathBuf>,
 }
