@@ -4,7 +4,7 @@
 # that comes back without data gets it from the others. Data that must survive the end of all three needs volumes for /data of
 # Redis (volumeClaimTemplates).
 # Build the image (packaging/container/Containerfile), push it where your cluster finds it, and put that name where it says
-# `image: dynomite:0.3.0`.
+# `image: dynomite:0.4.0`.
 apiVersion: v1
 kind: Service
 metadata:
@@ -110,7 +110,7 @@ spec:
         labelSelector: {matchLabels: {app: dynomite}}
       containers:
       - name: dynomite
-        image: dynomite:0.3.0
+        image: dynomite:0.4.0
         command: [dynomite, -c, /etc/dynomite/$(POD_NAME).yml]
         env:
         - name: POD_NAME

@@ -4,7 +4,7 @@
 #   redis-cli -p 8202 get greeting
 # http://localhost:22222/ui shows the first node.
 x-node: &node
-  image: dynomite:0.3.0
+  image: dynomite:0.4.0
   build: {context: ../.., dockerfile: packaging/container/Containerfile}
   restart: unless-stopped
   stop_grace_period: 30s

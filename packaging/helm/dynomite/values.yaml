@@ -1,6 +1,6 @@
 # docs/kubernetes.md describes the chart. Only `image` must be given.
 
-# The image of the nodes with its tag, such as registry.example.com/dynomite:0.3.0.
+# The image of the nodes with its tag, such as registry.example.com/dynomite:0.4.0.
 image: ""
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
