@@ -7,25 +7,25 @@
 
 mod extended;
 mod local;
+mod rig;
 mod shortcut;
+mod sockets;
 mod trials;
 
 use std::any::Any;
 use std::fmt;
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::os::fd::{AsFd, AsRawFd};
+use std::io;
+use std::net::{Ipv4Addr, TcpListener};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 use dynomite_common::abi::{CommandRow, Name};
 use dynomite_common::reason::Reason;
 
-use super::{
-    AdoptError, Corked, DatastoreProtocol, FastPath, FastPathHandle, Flow, FlowProgress, KernelRouting, Turn, push,
-    slots,
-};
+use self::rig::{Rig, TrialFlow, answer_all};
+use self::sockets::{Blocking, is_readable, wait_readable};
+use super::{AdoptError, DatastoreProtocol, FastPath, slots};
 
 /// The tests to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -196,241 +196,6 @@ fn each(all: impl Iterator<Item = (&'static str, impl FnOnce() -> TrialResult)>)
     trials
 }
 
-struct Rig {
-    handle: FastPathHandle,
-    store: TcpListener,
-    wakeups: Receiver<()>,
-}
-
-/// A client, the node's end of its connection, the flow, and the datastore's end.
-struct TrialFlow {
-    client: TcpStream,
-    node: TcpStream,
-    flow: Flow,
-    store: TcpStream,
-}
-
-impl Rig {
-    /// Sets the protocol of clients and datastore, with all keys local.
-    fn set_protocol(&self, language: DatastoreProtocol) -> TrialResult {
-        let path = self.handle.path();
-        path.aim(self.store.local_addr()?, language)?;
-        path.publish(Some(&KernelRouting { keys: None, commands: commands() }));
-        Ok(())
-    }
-
-    /// Returns how often a program has ended for this reason.
-    fn times(&self, reason: Reason) -> u64 {
-        self.handle.path().tally(reason).times
-    }
-
-    fn pair() -> io::Result<(TcpStream, TcpStream)> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let client = TcpStream::connect(listener.local_addr()?)?;
-        let (node, _) = listener.accept()?;
-        client.set_read_timeout(Some(TIMEOUT))?;
-        client.set_write_timeout(Some(TIMEOUT))?;
-        client.set_nodelay(true)?;
-        node.set_nodelay(true)?;
-        node.set_nonblocking(true)?;
-        Ok((client, node))
-    }
-
-    /// Returns a flow with an established datastore connection, and the datastore's end.
-    fn flow(&self) -> Result<(Flow, TcpStream), TrialError> {
-        let mut flow = self.handle.dial(&[])?;
-        let (store, _) = self.store.accept()?;
-        store.set_read_timeout(Some(TIMEOUT))?;
-        store.set_write_timeout(Some(TIMEOUT))?;
-        store.set_nodelay(true)?;
-        until_within(ATTACH_TIMEOUT, UNSEEN, || match flow.on_event() {
-            FlowProgress::Ready => Ok(true),
-            FlowProgress::Lost(error) => Err(error.into()),
-            FlowProgress::Same | FlowProgress::HasData | FlowProgress::Confirmed => Ok(false),
-        })?;
-        Ok((flow, store))
-    }
-
-    fn line(&self) -> Result<TrialFlow, TrialError> {
-        let (client, node) = Rig::pair()?;
-        let (mut flow, store) = self.flow()?;
-        flow.adopt(node.as_fd(), 0)?;
-        flow.answered();
-        Ok(TrialFlow { client, node, flow, store })
-    }
-
-    /// Waits for an event of this flow.
-    fn event(&self, flow: &Flow) -> TrialResult {
-        let give_up_at = Instant::now() + TIMEOUT;
-        loop {
-            let mut slots = Vec::new();
-            self.handle.take_events(&mut slots);
-            if slots.contains(&flow.slot()) {
-                return Ok(());
-            }
-            hold!(Instant::now() < give_up_at, "no event came");
-            let _ = self.wakeups.recv_timeout(Duration::from_millis(100));
-        }
-    }
-}
-
-impl TrialFlow {
-    /// Sends a request as the client, checks that the datastore receives it, and that the client gets the reply.
-    fn routed(&mut self, request: &[u8], reply: &[u8]) -> TrialResult {
-        self.asks(request)?;
-        self.store.write_all(reply)?;
-        self.receives(reply)
-    }
-
-    /// Sends a request as the client and checks that the datastore receives it.
-    fn asks(&mut self, request: &[u8]) -> TrialResult {
-        let sent = self.flow.view().sent;
-        self.client.write_all(request)?;
-        let mut got = vec![0; request.len()];
-        Blocking(&self.store).read_exact(&mut got)?;
-        hold!(got == request, "the datastore was asked {:?}", words(&got));
-        hold!(self.flow.view().sent == sent + 1, "counted {} requests", self.flow.view().sent);
-        Ok(())
-    }
-
-    fn receives(&mut self, reply: &[u8]) -> TrialResult {
-        let mut got = vec![0; reply.len()];
-        let mut at = 0;
-        while at < got.len() {
-            match self.client.read(&mut got[at..]) {
-                Ok(0) => return Err(TrialError::from("the client's connection ended")),
-                Ok(count) => at += count,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    hold!(is_readable(&self.client, TIMEOUT)?, "no reply came");
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-        hold!(got == reply, "the client received {:?}", words(&got));
-        Ok(())
-    }
-
-    fn turn(&mut self) -> Turn {
-        self.flow.turn(self.node.as_fd())
-    }
-
-    /// Checks that the daemon reads exactly these bytes and may act on them.
-    fn passed(&mut self, bytes: &[u8]) -> TrialResult {
-        self.reads(bytes)?;
-        let turn = self.turn();
-        hold!(turn == Turn::Act, "{turn:?} where the daemon should act");
-        Ok(())
-    }
-
-    fn reads(&mut self, bytes: &[u8]) -> TrialResult {
-        // Waits for events like the daemon, without polling.
-        let mut got = Vec::new();
-        while got.len() < bytes.len() {
-            wait_readable(&self.node)?;
-            let mut space = vec![0; 1 << 16];
-            loop {
-                match self.node.read(&mut space) {
-                    Ok(0) => return Err(TrialError::from("the connection ended")),
-                    Ok(count) => {
-                        self.flow.on_read(count);
-                        got.extend_from_slice(&space[..count]);
-                    }
-                    Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                    Err(error) => return Err(error.into()),
-                }
-            }
-        }
-        hold!(got == bytes, "the daemon read {:?}", words(&got));
-        Ok(())
-    }
-
-    /// Answers everything that the daemon has read.
-    fn answers(&mut self, reply: &[u8]) -> TrialResult {
-        answer_all(&self.node, &mut self.flow, reply)?;
-        self.receives(reply)
-    }
-
-    /// Checks that the client gets `first` from the kernel and then the daemon's reply.
-    fn answers_after(&mut self, first: &[u8], reply: &[u8]) -> TrialResult {
-        answer_all(&self.node, &mut self.flow, reply)?;
-        self.receives(first)?;
-        self.receives(reply)
-    }
-
-    /// Forwards a long reply completely.
-    fn relays(&mut self) -> TrialResult {
-        let mut space = vec![0; 1 << 16];
-        let give_up_at = Instant::now() + TIMEOUT;
-        loop {
-            hold!(Instant::now() < give_up_at, "the relayed reply does not end");
-            let Some((count, is_end)) = self.flow.relay(&mut space)? else {
-                wait_readable(&self.flow)?;
-                continue;
-            };
-            let mut at = 0;
-            while at < count {
-                match self.node.write(&space[at..count]) {
-                    Ok(written) => {
-                        self.flow.on_written(written);
-                        at += written;
-                    }
-                    Err(error) if error.kind() == ErrorKind::WouldBlock => std::thread::yield_now(),
-                    Err(error) => return Err(error.into()),
-                }
-            }
-            if is_end {
-                self.flow.relayed();
-                return Ok(());
-            }
-        }
-    }
-}
-
-/// Writes all replies, and notifies the kernel before the client can have read the last one.
-fn answer_all(node: &TcpStream, flow: &mut Flow, reply: &[u8]) -> TrialResult {
-    let mut at = 0;
-    while at < reply.len() {
-        let written = Corked(node).write(&reply[at..])?;
-        flow.on_written(written);
-        at += written;
-    }
-    flow.answered();
-    push(node)?;
-    Ok(())
-}
-
-/// Reads from a blocking socket that is in a sockmap. There, the kernel ends a read with EAGAIN at any wake-up without data.
-/// Datastores and the daemon never block, so only the self-test's ends meet that.
-struct Blocking<'a>(&'a TcpStream);
-
-impl Read for Blocking<'_> {
-    fn read(&mut self, space: &mut [u8]) -> io::Result<usize> {
-        let give_up_at = Instant::now() + TIMEOUT;
-        loop {
-            match self.0.read(space) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock && Instant::now() < give_up_at => {}
-                result => return result,
-            }
-        }
-    }
-}
-
-fn wait_readable(socket: &impl AsFd) -> TrialResult {
-    hold!(is_readable(socket, TIMEOUT)?, "nothing woke the daemon");
-    Ok(())
-}
-
-/// Returns true if data arrives within this time.
-fn is_readable(socket: &impl AsFd, patience: Duration) -> Result<bool, TrialError> {
-    let mut poll = mio::Poll::new()?;
-    let fd = socket.as_fd().as_raw_fd();
-    poll.registry().register(&mut mio::unix::SourceFd(&fd), mio::Token(0), mio::Interest::READABLE)?;
-    let mut events = mio::Events::with_capacity(1);
-    poll.poll(&mut events, Some(patience))?;
-    Ok(!events.is_empty())
-}
-
 fn words(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&bytes[..bytes.len().min(80)]).into_owned()
 }
@@ -482,20 +247,6 @@ fn commands() -> Vec<(Name, CommandRow)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_blocking_read_outlasts_a_wake_up_without_data() {
-        let (reader, mut writer) = Rig::pair().expect("a connection");
-        // A short timeout ends a read with the same error as such a wake-up.
-        reader.set_read_timeout(Some(Duration::from_millis(1))).expect("a timeout");
-        std::thread::scope(|scope| {
-            scope.spawn(|| {
-                std::thread::sleep(Duration::from_millis(50));
-                writer.write_all(b"late").expect("written");
-            });
-            assert_eq!(Blocking(&reader).read(&mut [0; 8]).ok(), Some(4));
-        });
-    }
 
     #[test]
     fn errors_of_the_system_come_with_advice() {

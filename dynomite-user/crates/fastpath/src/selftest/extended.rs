@@ -203,7 +203,7 @@ fn mixed(rig: &Rig) -> TrialResult {
                 for number in asked..asked + burst {
                     let expected = answer(&number.to_string());
                     let mut got = vec![0; expected.len()];
-                    client.read_exact(&mut got)?;
+                    Blocking(&client).read_exact(&mut got)?;
                     hold!(got == expected, "to {number} came {:?}", words(&got));
                 }
                 asked += burst;

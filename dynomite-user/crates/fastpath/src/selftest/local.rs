@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use dynomite_common::hot::REPLY_BYTES_MAX;
 use dynomite_common::local::STREAK_MIN;
+use dynomite_common::reason::Reason;
 use socket2::SockRef;
 
-use super::super::{ClientEnd, ClientShortcut, FlowProgress, LocalSettings, LocalUse, Released, lock};
+use super::super::{ClientEnd, ClientShortcut, Flow, FlowProgress, LocalSettings, LocalUse, Released, lock};
 use super::{Blocking, Rig, TIMEOUT, TrialError, TrialFlow, TrialResult, bulk, get, hold, set, until, wait_readable};
 
 pub type LocalTrial = (&'static str, fn(&Rig) -> TrialResult);
@@ -129,7 +130,7 @@ fn blocking(rig: &Rig) -> TrialResult {
     let TrialFlow { mut client, flow, .. } = line;
     drop(flow);
     client.write_all(&get("key"))?;
-    hold!(rig.times(super::Reason::LocalRemoved) > 0, "the socket stays in the map");
+    hold!(rig.times(Reason::LocalRemoved) > 0, "the socket stays in the map");
     Ok(())
 }
 
@@ -168,10 +169,10 @@ fn requests_to_daemon(rig: &Rig) -> TrialResult {
 
 fn replies_of_daemon(rig: &Rig) -> TrialResult {
     let (client, mut node, shortcut) = connect_shortcut(rig, true)?;
-    let (before, read) = (rig.times(super::Reason::LocalToClient), VALUE.len() as u64);
+    let (before, read) = (rig.times(Reason::LocalToClient), VALUE.len() as u64);
     hold!(shortcut.may_send(VALUE.len()), "the daemon may not send");
     node.write_all(VALUE)?;
-    hold!(rig.times(super::Reason::LocalToClient) > before, "a reply goes over TCP");
+    hold!(rig.times(Reason::LocalToClient) > before, "a reply goes over TCP");
     shortcut.shut();
     hold!(!shortcut.may_send(1) && !shortcut.is_drained(node.as_fd(), read), "the unread reply is not noticed");
     poll_and_receive(&client, VALUE)?;
@@ -223,9 +224,9 @@ fn reply_before_fin(rig: &Rig) -> TrialResult {
     confirm(&mut line)?;
     hold!(line.flow.may_send(false), "the daemon may not close");
     line.node.shutdown(Shutdown::Write)?;
-    until("FIN does not arrive", || Ok(super::Flow::is_dead(line.client.as_fd())))?;
+    until("FIN does not arrive", || Ok(Flow::is_dead(line.client.as_fd())))?;
     line.receives(VALUE)?;
-    hold!(line.client.read(&mut [0])? == 0, "the connection does not end");
+    hold!(Blocking(&line.client).read(&mut [0])? == 0, "the connection does not end");
     Ok(())
 }
 
@@ -244,9 +245,9 @@ fn hot_keys(rig: &Rig) -> TrialResult {
         let reply = bulk(&"0123456789".repeat(103)[..len]);
         table.publish(&samples[0], 7, || Some((&reply, TIMEOUT)));
         until("the table does not answer", || {
-            let before = rig.times(super::Reason::LocalHot);
+            let before = rig.times(Reason::LocalHot);
             hold!(line.client.write(&request)? == request.len(), "write returns another length");
-            let is_hot = rig.times(super::Reason::LocalHot) > before;
+            let is_hot = rig.times(Reason::LocalHot) > before;
             if !is_hot {
                 Blocking(&line.store).read_exact(&mut vec![0; request.len()])?;
                 line.store.write_all(&reply)?;

@@ -11,7 +11,9 @@ use socket2::SockRef;
 
 use super::super::DatastoreProtocol::{self, Resp};
 use super::super::{AdoptError, FlowProgress, Owed, Released, Turn, sys};
-use super::{Rig, TIMEOUT, TrialError, TrialFlow, TrialResult, bulk, get, hold, set, until, wait_readable, words};
+use super::{
+    Blocking, Rig, TIMEOUT, TrialError, TrialFlow, TrialResult, bulk, get, hold, set, until, wait_readable, words,
+};
 
 /// The protocol, the name and the function of a test.
 pub type FlowTrial = (DatastoreProtocol, &'static str, fn(&Rig) -> TrialResult);
@@ -100,11 +102,11 @@ pub fn relayed(rig: &Rig, request: &[u8], whole: &[u8], short: &[u8]) -> TrialRe
     let mut line = rig.line()?;
     for _ in 0..3 {
         line.asks(request)?;
-        let (mut store, mut client) = (line.store.try_clone()?, line.client.try_clone()?);
+        let (mut store, client) = (line.store.try_clone()?, line.client.try_clone()?);
         let mut got = vec![0; whole.len()];
         std::thread::scope(|scope| -> TrialResult {
             let writer = scope.spawn(|| store.write_all(whole));
-            let reader = scope.spawn(|| client.read_exact(&mut got));
+            let reader = scope.spawn(|| Blocking(&client).read_exact(&mut got));
             rig.event(&line.flow)?;
             hold!(line.turn() == Turn::Relay, "{:?} where a reply is to be relayed", line.turn());
             line.relays()?;
@@ -235,7 +237,7 @@ fn half_closed(rig: &Rig) -> TrialResult {
     hold!(line.turn() == Turn::Act, "{:?} after the event", line.turn());
     line.receives(b"$3\r\nfoo\r\n")?;
     drop((line.flow, line.node));
-    hold!(line.client.read(&mut [0])? == 0, "the client does not see the end of the connection");
+    hold!(Blocking(&line.client).read(&mut [0])? == 0, "the client does not see the end of the connection");
     Ok(())
 }
 
@@ -243,7 +245,7 @@ fn node_half_closed(rig: &Rig) -> TrialResult {
     let mut line = rig.line()?;
     line.routed(&get("key"), b"$1\r\n1\r\n")?;
     line.node.shutdown(Shutdown::Write)?;
-    hold!(line.client.read(&mut [0])? == 0, "the client does not see the end of the connection");
+    hold!(Blocking(&line.client).read(&mut [0])? == 0, "the client does not see the end of the connection");
     Ok(())
 }
 
@@ -293,7 +295,7 @@ fn datastore_gone(rig: &Rig) -> TrialResult {
             let (mut client, mut node) = (client, node);
             node.write_all(b"-ERR gone\r\n")?;
             let mut space = [0; 11];
-            client.read_exact(&mut space)?;
+            Blocking(&client).read_exact(&mut space)?;
             client.write_all(b"more")?;
             wait_readable(&node)?;
             hold!(node.read(&mut space)? == 4, "the client's bytes are lost");
