@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dynomite_base::Stage;
 
-use super::remote::SHORT_BYTES;
+use super::remote::is_repeated_periodically;
 use super::task::{Sender, State, Task, is_nothing};
 use super::{Router, health, replies, waits};
 use crate::context::observation::{CallEnd, Observation};
@@ -49,7 +49,7 @@ impl Router {
             task.call.wait.into_iter().for_each(|wait| _ = self.clients.remove(&(wait.client, number)));
         }
         if let Sender::Node(node, id) = task.sender {
-            self.reads.on_end((node, id), (task.call.frames.len() < SHORT_BYTES).then_some(task.since), cx.now);
+            self.reads.on_end((node, id), is_repeated_periodically(&task.call).then_some(task.since), cx.now);
             if self.waits.get(&(node, id)) == Some(&number) {
                 self.waits.remove(&(node, id));
             }

@@ -21,9 +21,14 @@ use crate::transport::message::{Message, Receipt, Route, UNANSWERED};
 const HOP_TIME: Duration = Duration::from_millis(50);
 /// A short call without an answer is repeated so often.
 pub(super) const REPEAT_AFTER: Duration = Duration::from_millis(500);
-pub(super) const SHORT_BYTES: usize = 16 << 10;
+const SHORT_BYTES: usize = 16 << 10;
 /// A write whose link has broken waits so long for a new link to the same process.
 const RELINK_TIME: Duration = Duration::from_millis(200);
+
+/// Returns true if the sender repeats this call after each `REPEAT_AFTER`. A long call is repeated only on another route.
+pub(super) fn is_repeated_periodically(call: &Call) -> bool {
+    call.frames.len() < SHORT_BYTES
+}
 
 /// Returns true for the reply to a read that may have had no confirmations, if this replica may have helped to elect another leader
 /// since. The deposed one may have executed the read late, for example after a deadline that its successor has extended.
@@ -132,7 +137,7 @@ impl Router {
         if cx.peers.is_delayed(to, cx.now) {
             *at = cx.now;
         }
-        if next.is_some() && (next != *hop || call.frames.len() < SHORT_BYTES && cx.now.since(*at) >= REPEAT_AFTER) {
+        if next.is_some() && (next != *hop || is_repeated_periodically(call) && cx.now.since(*at) >= REPEAT_AFTER) {
             if let Message::Call { receipt: Some(receipt), .. } = message {
                 receipt.is_repetition = true;
             }
