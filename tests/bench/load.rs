@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use dynomite_tests::Random;
 use dynomite_tests::resp::request;
 use rustix::event::Timespec;
@@ -100,8 +100,16 @@ impl Load {
 
     /// Writes every key that a GET may read.
     pub fn fill(&self, at: SocketAddr) -> Result<()> {
+        self.fill_through(connect(at)?)
+    }
+
+    /// The same for a server that may ask for a password.
+    pub fn fill_server(&self, place: &Server) -> Result<()> {
+        self.fill_through(log_in(place, place.address)?)
+    }
+
+    fn fill_through(&self, mut stream: TcpStream) -> Result<()> {
         let set = Load { verb: Verb::Set, ..*self };
-        let mut stream = connect(at)?;
         for keys in self.keys().chunks(50) {
             let requests: Vec<u8> = keys.iter().flat_map(|key| set.request(key)).collect();
             stream.write_all(&requests)?;
@@ -113,6 +121,17 @@ impl Load {
         }
         Ok(())
     }
+}
+
+fn log_in(place: &Server, address: SocketAddr) -> Result<TcpStream> {
+    let mut stream = connect(address)?;
+    if let Some(password) = &place.password {
+        let mut reply = [0; 5];
+        stream.write_all(&request(["AUTH", password]))?;
+        stream.read_exact(&mut reply)?;
+        ensure!(reply == *b"+OK\r\n", "{} refuses the password", place.name);
+    }
+    Ok(stream)
 }
 
 struct Connection {
@@ -138,7 +157,7 @@ enum Wire {
 impl Wire {
     /// Connects, and completes the handshake.
     fn connect(place: &Server, address: SocketAddr) -> Result<Wire> {
-        let mut stream = connect(address)?;
+        let mut stream = log_in(place, address)?;
         let Some(config) = &place.tls else {
             stream.set_nonblocking(true)?;
             return Ok(Wire::Plain(stream));

@@ -23,6 +23,8 @@ pub struct Server {
     pub address: SocketAddr,
     /// `None`: plaintext.
     pub tls: Option<Arc<ClientConfig>>,
+    /// Each connection begins with AUTH.
+    pub password: Option<String>,
     /// For a client that asks the owner of each key: the nodes with their keys. Empty: `address` is asked for all.
     pub owners: Vec<(SocketAddr, KeyFilter)>,
     runs: Runs,
@@ -61,13 +63,18 @@ impl Server {
         Server::at(name, address, Some(config))
     }
 
+    /// A node that asks for a password. The caller keeps it running.
+    pub fn with_password(name: &'static str, address: SocketAddr, password: String) -> Server {
+        Server { password: Some(password), ..Server::at(name, address, None) }
+    }
+
     /// The nodes of a cluster, for a client that knows the owners of the keys. The caller keeps the nodes running.
     pub fn owners(name: &'static str, owners: Vec<(SocketAddr, KeyFilter)>) -> Server {
         Server { owners: owners.clone(), ..Server::at(name, owners[0].0, None) }
     }
 
     fn at(name: &'static str, address: SocketAddr, tls: Option<Arc<ClientConfig>>) -> Server {
-        Server { name, address, tls, owners: Vec::new(), runs: Runs::Elsewhere, helpers: Vec::new() }
+        Server { name, address, tls, password: None, owners: Vec::new(), runs: Runs::Elsewhere, helpers: Vec::new() }
     }
 
     /// A Dynomite, ours or the C one.

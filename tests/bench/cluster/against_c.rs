@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use dynomite_tests::address::CLIENT_PORT;
 use dynomite_tests::cluster::Shape;
-use dynomite_tests::{Datastore, Kind, Node};
+use dynomite_tests::site::{self, Site};
+use dynomite_tests::{Datastore, Kind, Node, until};
 
 use super::quorum::{FOLLOWER, LARGE_BYTES, LOG, start_from_init, thread_time};
 use super::{server_at, start_nodes};
@@ -31,6 +33,18 @@ fn start_c(
     Ok((server_at(name, (nodes, FOLLOWER), &datastores, rest), datastores))
 }
 
+/// Starts the cluster of `init --tls --password`, and returns a follower.
+fn start_secure(site: &mut Site) -> Result<Server> {
+    let hosts = site.init(1);
+    site.start_healthy(&hosts).context("redis-server is needed")?;
+    let leader = format!("; leader {}:", hosts[0].0);
+    until("the first node leads", || site::run(&site.file(hosts[0]), "admin status", 0).matches(&leader).count() == 3);
+    let processes = site.running.iter().flat_map(|(node, datastore)| [node.pid(), datastore.process().pid()]);
+    let follower = hosts[FOLLOWER].port(CLIENT_PORT);
+    Ok(Server::with_password("with TLS and a password", follower, site.read("password"))
+        .with_help_of(processes.collect()))
+}
+
 fn with_target(load: Load, ratio: f64) -> Task {
     Task::Throughput(load, Claims { server: 1, rate_min: Some(ratio), cpu_max: None })
 }
@@ -51,10 +65,11 @@ pub fn run(args: &Args) -> Result<()> {
     let (of_c, _datastores_of_c) = start_c(args, "C Dynomite", &[], &mut rest)?;
     let (nodes, datastores) = start_from_init(args, directory.path(), &["workers: 1"])?;
     let (writer, redis) = (nodes[0].process().pid(), datastores[0].process().pid());
-    let places = [of_c, server_at(LOG, (nodes, FOLLOWER), &datastores, &mut rest)];
+    let mut site = Site::new(directory.path().join("secure"));
+    let places = [of_c, server_at(LOG, (nodes, FOLLOWER), &datastores, &mut rest), start_secure(&mut site)?];
     let load = |verb, connections| Load::new(verb, 100, connections, 1);
     for place in &places {
-        load(Verb::Get, 1).fill(place.address)?;
+        load(Verb::Get, 1).fill_server(place)?;
     }
     let targets = [(Verb::Get, 1, 1.3), (Verb::Set, 1, 1.15), (Verb::Get, 50, 1.7), (Verb::Set, 50, 1.3)];
     let mut tasks = Vec::from(targets.map(|(verb, connections, ratio)| with_target(load(verb, connections), ratio)));
@@ -65,11 +80,11 @@ pub fn run(args: &Args) -> Result<()> {
 
     // The log writes each value to a file in each rack, and so does an AOF.
     let (with_aof, _datastores_with_aof) = start_c(args, "C Dynomite with AOF", &["--appendonly", "yes"], &mut rest)?;
-    let [_, ours] = places;
+    let [_, ours, secure] = places;
     let tasks = vec![
         with_target(Load::new(Verb::Set, LARGE_BYTES, 4, 1), 0.9),
         memory_after(Duration::ZERO),
         memory_after(IDLE),
     ];
-    suite::run(args, "The log against C Dynomite over Redis with AOF", &[with_aof, ours], tasks)
+    suite::run(args, "The log against C Dynomite over Redis with AOF", &[with_aof, ours, secure], tasks)
 }
