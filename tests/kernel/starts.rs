@@ -18,6 +18,16 @@ fn start(datastore: &Datastore, mode: &str, lines: &[&str]) -> Node {
 }
 
 #[test]
+fn an_idle_node_gives_back_the_memory_of_the_loader() {
+    let _alone = crate::alone();
+    let (Some(_), Some(datastore)) = (crate::cgroup(), Datastore::redis()) else { return };
+    let node = start(&datastore, "auto", &["workers: 1"]);
+    until("the fast path is on", || node.log().contains("fast path: on"));
+    let status = format!("/proc/{}/status", node.process().pid());
+    until("the heaps take under 6 MB", || crate::leaks::kilobytes(&status, "RssAnon") < 6000);
+}
+
+#[test]
 fn an_unroutable_configuration_is_logged_and_fails_in_required_mode() {
     let _alone = crate::alone();
     let (Some(_), Some(datastore)) = (crate::cgroup(), Datastore::redis()) else { return };

@@ -49,6 +49,15 @@ pub fn set_budget(budget: usize) {
     KEPT_BYTES.store((budget / 16).min(KEPT_BYTES_MAX), Ordering::Relaxed);
 }
 
+/// Gives back the free end of the calling thread's heap, after work that the thread does only once. The task cannot reach that part.
+pub fn shrink_own() {
+    if KEPT_BYTES.load(Ordering::Relaxed) > 0 {
+        set_thresholds(true);
+        dynomite_base::heap::let_shrink();
+        set_thresholds(false);
+    }
+}
+
 fn set_thresholds(is_returning: bool) {
     let kept_bytes = KEPT_BYTES.load(Ordering::Relaxed);
     allocator::set_mmap_threshold(kept_bytes / 4);

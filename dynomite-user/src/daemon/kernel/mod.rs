@@ -289,6 +289,9 @@ impl Kernel {
     /// Tests the fast path while clients are served, and passes it to the workers.
     fn prove(&self) {
         let proven = prove(&self.config);
+        // The loader has parsed the kernel's types, which takes about 10 MB.
+        #[cfg(target_env = "gnu")]
+        super::heap::shrink_own();
         self.repeat_failed(&proven, false);
         let connection_limit = flows_to(&proven).map(|datastore| self.ask(datastore));
         let state = &mut self.state();
