@@ -133,7 +133,8 @@ pub fn run(args: &Args, title: &str, places: &[Server], mut tasks: Vec<Task>) ->
     let rounds = limits.least;
     // Many short measurements rather than a few long ones: disturbances by other programs last for seconds.
     let time = Duration::from_secs_f64(args.seconds.unwrap_or(0.3));
-    tasks.retain(|task| task.names().iter().any(|name| args.wants(name)));
+    // Each name is passed to `wants`, which records the filters that have matched.
+    tasks.retain(|task| task.names().iter().filter(|name| args.wants(name)).count() > 0);
     let busy = machine::busy()?;
     if busy > 0.1 {
         eprintln!("the machine is {:.0} % busy with something else: these numbers are worth little", busy * 100.0);
