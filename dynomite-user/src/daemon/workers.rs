@@ -374,7 +374,7 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
             client_output_max: config.byte_limits().client_output,
             subscriber_output_max: config.subscriber_output_bytes_max,
             datastore_queue_max: config.byte_limits().datastore_queue,
-            shares: Shares::of(config.memory_budget(), request_bytes_max),
+            shares: Shares::of(config.memory_budget()),
             peers: peer::PeerSettings {
                 dials: admin_operation == 0,
                 near_connections: config.local_peer_connections,
@@ -405,6 +405,7 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
             outstanding_max: config.max_msgs.div_ceil(workers),
             // Unexpected values of 1 MiB then take a tenth of the budget.
             window_max: (config.memory_budget() / 10) >> 20,
+            transaction_bytes_max: (config.memory_budget() / 8).max(request_bytes_max),
             compares_clocks: config.protocol == Protocol::Resp,
             read_levels: (!config.read_levels.is_empty()).then(|| config.read_levels.clone().into()),
             route: RouteSettings {

@@ -146,6 +146,7 @@ impl World {
             timeout: TIMEOUT,
             outstanding_max: 10_000,
             window_max: usize::MAX,
+            transaction_bytes_max: usize::MAX,
             compares_clocks: true,
             route: RouteSettings { remote_reads: random.one_in(2), ..RouteSettings::default() },
         };

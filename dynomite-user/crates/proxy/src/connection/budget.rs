@@ -24,18 +24,11 @@ pub struct Shares {
     /// Those requests and the unread replies.
     pub connections: usize,
     pub links: usize,
-    /// The commands between one MULTI and its EXEC.
-    pub transaction: usize,
 }
 
 impl Shares {
-    pub fn of(budget: usize, request_bytes_max: usize) -> Shares {
-        Shares {
-            requests: (budget / 16).min(REQUEST_BYTES_MAX),
-            connections: budget / 2,
-            links: budget / 3,
-            transaction: (budget / 8).max(request_bytes_max),
-        }
+    pub fn of(budget: usize) -> Shares {
+        Shares { requests: (budget / 16).min(REQUEST_BYTES_MAX), connections: budget / 2, links: budget / 3 }
     }
 
     #[inline]

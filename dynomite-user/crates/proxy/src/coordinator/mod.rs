@@ -64,6 +64,8 @@ pub struct CoordinatorSettings {
     pub outstanding_max: usize,
     /// The most reads of one client that are in progress in a cluster, however short its replies have been.
     pub window_max: usize,
+    /// The size of the commands between one MULTI and its EXEC.
+    pub transaction_bytes_max: usize,
     pub route: RouteSettings,
     /// Those of new connections. `None`: no prefix has a level of its own.
     pub read_levels: Option<Arc<ReadLevels>>,

@@ -30,6 +30,7 @@ pub fn coordinator(topology: &str, route: RouteSettings) -> Coordinator {
         timeout: Duration::from_secs(1),
         outstanding_max: 100,
         window_max: usize::MAX,
+        transaction_bytes_max: usize::MAX,
         compares_clocks: false,
         route,
     };

@@ -6,9 +6,9 @@ use dynomite_proxy::connection::memory::{Input, StreamId};
 
 use super::Rig;
 
-/// Requests have 100 KB, a transaction has 200 KB, and all connections have 800 KB.
+/// Requests have 100 KB, and all connections have 800 KB.
 fn rig() -> (Rig, StreamId, StreamId) {
-    Rig::single(|settings| settings.io.shares = Shares::of(1_600_000, 0))
+    Rig::single(|settings| settings.io.shares = Shares::of(1_600_000))
 }
 
 fn bulk(bytes: usize) -> String {
@@ -125,9 +125,12 @@ fn only_the_client_that_holds_most_replies_is_refused_and_closed() {
 
 #[test]
 fn a_transaction_beyond_its_share_is_not_executed() {
-    let (mut rig, datastore, client) = rig();
-    rig.send(client, &format!("MULTI\r\n{}EXEC\r\n", set('a', 50_000).repeat(20)));
-    assert!(rig.words(client).ends_with("memory_bytes_max") && rig.ends.contains_key(&client));
+    let (mut rig, datastore, client) = Rig::single(|settings| settings.coordinator.transaction_bytes_max = 200_000);
+    rig.send(client, &format!("MULTI\r\n{}EXEC\r\n", set('a', 50_000).repeat(6)));
+    let (queued, error) = ("+QUEUED\r\n", "-ERR Dynomite: The transaction exceeds its share of memory_bytes_max\r\n");
+    let aborted = "-EXECABORT Transaction discarded because of previous errors.\r\n";
+    assert_takes(&mut rig, client, &["+OK\r\n", &queued.repeat(3), error, &queued.repeat(2), aborted].concat());
+    assert!(!rig.ends.contains_key(&client));
     assert_takes(&mut rig, datastore, "");
     assert_all_is_free(&rig);
 }

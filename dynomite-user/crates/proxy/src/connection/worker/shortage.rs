@@ -51,9 +51,6 @@ impl<H: Host> Worker<H> {
             }
         }
         account.set(request_bytes, client.outbox.held(), &self.io.memory);
-        if queued > self.io.settings.shares.transaction && !client.state.ignores_input() {
-            self.refuse_client(index);
-        }
     }
 
     /// Reserves memory for the rest of a client's request. Returns false if the client must wait.

@@ -34,8 +34,14 @@ impl Coordinator {
         reply: &mut Vec<u8>,
         effects: &mut impl Effects,
     ) -> Admission {
+        let is_too_long = self.transaction_bytes(client) + request.frame.len() > self.settings.transaction_bytes_max;
         let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
         let why = match request.command.routing {
+            // The connection stays open, because a client may write its whole transaction before it reads this error.
+            _ if is_too_long => {
+                self.stats.bump(Stat::client_memory_errors);
+                Some("Dynomite: The transaction exceeds its share of memory_bytes_max".to_owned())
+            }
             Routing::Refused(why) => Some(format!("'{}' {why}", request.command.name)),
             Routing::Operator => {
                 Some(format!("Dynomite: '{}' is not served between MULTI and EXEC", request.command.name))
