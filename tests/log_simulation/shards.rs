@@ -64,6 +64,19 @@ fn a_flush_of_many_keys_takes_short_steps() {
 }
 
 #[test]
+fn a_flush_lists_no_key_of_another_database() {
+    let mut world = start(&[&[0], &[0, HALF], &[0]]);
+    let pairs: String = (0..5000).map(|key| format!(" {{a}}{key:040} 1")).collect();
+    assert_eq!(ask(&mut world, 0, 0, &format!("MSET{pairs};SELECT 2;SET k 1")), "+OK\r\n".repeat(3));
+    world.run(3000);
+    let before = world.nodes[0].work.bytes;
+    assert_eq!(ask(&mut world, 0, 0, "FLUSHDB;EXISTS k"), "+OK\r\n:0\r\n");
+    let bytes = world.nodes[0].work.bytes - before;
+    assert!(bytes < 20_000, "the flush has taken {bytes} bytes");
+    assert_eq!(keys(&mut world).len(), 5000);
+}
+
+#[test]
 fn a_blocked_client_waits_through_a_join_and_keeps_its_time_limit() {
     let mut world = start(&[&[0], &[0], &[0]]);
     for client in 0..8 {

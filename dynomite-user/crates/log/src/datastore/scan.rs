@@ -16,10 +16,11 @@ pub const STEP: &[u8] = b"1000";
 pub struct Scan(Vec<Database>);
 
 impl Scan {
-    /// Returns the cursor before the keys of one database, which leaves out all others.
-    pub fn start_of(database: Database) -> Bytes {
+    /// Returns the cursor before the keys of one or more databases, which leaves out all others.
+    pub fn start_of(databases: impl IntoIterator<Item = Database>) -> Bytes {
         // The datastore reads this as 0, too.
-        database.name(b"00").into_owned().into()
+        let cursors: Vec<_> = databases.into_iter().map(|database| database.name(b"00")).collect();
+        cursors.join(&b' ').into()
     }
 
     pub fn push(cursor: &[u8], count: &[u8], databases: Databases, batch: &mut Batch) -> Scan {

@@ -150,8 +150,8 @@ impl Applier<'_> {
         let spared = self.derived_after(entry, &self.state.reached(&flight.applied), |_| true, view);
         let deletes_all = !doomed.is_empty() && self.state.dropped_unseen_by(entry) == Dropped::Nothing;
         let cache = view.settings.has_memcached().then(|| CacheFlush::new(deletes_all, view));
-        *self.listing =
-            Some(Listing { entry: Some(entry.clone()), doomed, cursor: Some(START), keys: Vec::new(), spared, cache });
+        let cursor = Some(Scan::start_of(flushes().map(|flush| flush.database).collect::<BTreeSet<_>>()));
+        *self.listing = Some(Listing { entry: Some(entry.clone()), doomed, cursor, keys: Vec::new(), spared, cache });
         true
     }
 
@@ -298,14 +298,7 @@ impl Applier<'_> {
         {
             cache.on_list_missing(view);
         }
-        let is_flushed = |key: &Bytes| {
-            let database = Database::of_name(key).0;
-            let flushes = |entry: &Arc<Entry>| {
-                entry.effects().any(|one| one.head.kind == Kind::Flush && one.database == database)
-            };
-            listing.doomed.contains(&database) || listing.entry.as_ref().is_none_or(flushes)
-        };
-        keys.retain(|key| view.holds(key) && is_flushed(key) && !listing.spared.contains(key));
+        keys.retain(|key| view.holds(key) && !listing.spared.contains(key));
         listing.keys.append(&mut keys);
         listing.cursor = Some(cursor).filter(|cursor| *cursor != START);
     }

@@ -66,7 +66,7 @@ impl Samples {
                 push_deadlines(keys.iter(), &mut flight.batch, view);
                 continue;
             }
-            let start = Database::new(class.database).filter(|_| *cursor == START).map(Scan::start_of);
+            let start = Database::new(class.database).filter(|_| *cursor == START).map(|one| Scan::start_of([one]));
             let from = start.as_ref().unwrap_or(cursor);
             *step = Step::Scanning(Scan::push(from, STEP, view.settings.databases, &mut flight.batch));
         }
