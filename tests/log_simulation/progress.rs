@@ -19,6 +19,7 @@
 //! | at a quorum level of two racks, a node has moved and the other one has not heard of that | the same |
 //! | a node is broken, and the key may have expired before its extension | the same |
 //! | the logs are small, the cluster has not begun to reduce them, and the client's node reaches no majority of all nodes | the same |
+//! | the logs are small, the cluster has not begun to reduce them, and a fault begins anywhere | then, or in the next 2 s, unless they fail |
 //!
 //! A node that has lost state is sound again when the cluster has had no fault for a while. If several nodes have lost state, one
 //! of their datastores may have writes that no log has, and then all other replicas are rebuilt from it. A change of the ring ends
@@ -40,6 +41,8 @@ const REBUILD: u64 = 2000;
 const REBUILDS: u64 = 5000;
 /// A request waits for up to a second for a leader, and then still has to be executed.
 const SLOW: u64 = 1300;
+/// A full log of the oldest version holds writes back until its oldest entry is so old.
+const OVERFLOW_AFTER: u64 = 2000;
 /// The time limit of a script at `dc_each_safe_quorum`, which is the longest one.
 const SCRIPT: u64 = 8000;
 
@@ -323,8 +326,8 @@ impl Timeline {
             })
     }
 
-    /// Returns true if a minority may have refused a write because of a full log. A log of the oldest version cannot be reduced,
-    /// and a new cluster has that version until all its nodes have been up together.
+    /// Returns true if a full log may have refused a write in a minority, or have delayed it anywhere. A log of the oldest version
+    /// cannot be reduced, and a new cluster has that version until all its nodes have been up together.
     pub fn may_have_full_log(&self, attempt: &Attempt) -> bool {
         let earlier = self.between(0, attempt.began);
         let is_upgraded =
@@ -334,7 +337,11 @@ impl Timeline {
             2 * working.filter(|node| !period.is_dead(attempt.node, *node)).count()
                 <= period.health.members.count_ones() as usize
         };
-        !is_upgraded && self.between(attempt.began, attempt.ended).iter().any(is_minority)
+        // The log drops nothing for two seconds, so that a replica which returns by then needs no rebuild.
+        let first = attempt.ended.saturating_sub(SLOW + OVERFLOW_AFTER);
+        let is_new_fault = |period: &Period| period.from >= first && !period.is_calm();
+        let is_delayed = attempt.error.is_none() && self.between(first, attempt.ended).iter().any(is_new_fault);
+        !is_upgraded && (is_delayed || self.between(attempt.began, attempt.ended).iter().any(is_minority))
     }
 
     /// Returns true if a request cannot count on being served during this period.
@@ -410,6 +417,22 @@ mod tests {
             explained(|world| world.nodes[0].slowness.micros_per_command = 5000, Level::Quorum, true),
             [true; 3]
         );
+    }
+
+    #[test]
+    fn a_full_log_explains_only_a_short_delay_in_a_majority() {
+        let mut world = World::new(fastrand::Rng::with_seed(1), &[3, 1]);
+        let mut timeline = Timeline::new(&world);
+        timeline.on_settled();
+        timeline.observe(&world);
+        world.now = 800;
+        world.kill(0, true);
+        timeline.observe(&world);
+        for (began, has_failed, is_explained) in [(1500, false, true), (1500, true, false), (3000, false, false)] {
+            let (ended, error) = (began + 1400, has_failed.then(String::new));
+            let attempt = Attempt { node: 3, level: Level::Quorum, needs_leader: true, began, ended, error, key: None };
+            assert_eq!(timeline.may_have_full_log(&attempt), is_explained, "{attempt:?}");
+        }
     }
 
     #[test]
