@@ -26,6 +26,8 @@ struct Episode {
     /// Every replica has the writes that were acknowledged before this time.
     settled: u64,
     losses: Vec<Loss>,
+    /// The racks in which a datastore has lost its marker.
+    unmarked: BTreeSet<usize>,
 }
 
 pub struct Losses {
@@ -47,11 +49,15 @@ impl Losses {
     }
 
     pub fn begin_episode(&mut self, settled: u64) {
-        self.episodes.push(Episode { settled, losses: Vec::new() });
+        self.episodes.push(Episode { settled, losses: Vec::new(), unmarked: BTreeSet::new() });
     }
 
     pub fn record(&mut self, node: usize, lost: Lost, world: &World) {
         self.add(node, lost, world.now, world);
+    }
+
+    pub fn record_lost_marker(&mut self, rack: usize) {
+        self.episodes.last_mut().expect("a loss is part of an episode").unmarked.insert(rack);
     }
 
     /// A node that was removed is no replica until all others know that it is back.
@@ -116,8 +122,16 @@ impl Losses {
         self.episodes.iter().filter(is_later).any(|episode| self.is_lost_in(episode, request))
     }
 
+    /// Returns true if no rack may have stayed complete while another one lost state. A datastore without its marker is not
+    /// complete, so it cannot show that it has all keys of a source that is lost before the rebuild.
     pub fn has_struck_all_racks(&self) -> bool {
-        self.episodes.iter().any(|episode| episode.racks() == self.racks.len())
+        self.episodes.iter().any(|episode| {
+            let mut racks: BTreeSet<usize> = episode.losses.iter().map(|loss| loss.rack).collect();
+            if episode.losses.iter().any(|loss| loss.lost.data) {
+                racks.extend(&episode.unmarked);
+            }
+            racks.len() == self.racks.len()
+        })
     }
 
     /// Returns true if every log that knew of the request may be lost, so that no node can report its loss.

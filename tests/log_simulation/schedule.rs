@@ -115,10 +115,15 @@ impl World {
 
     /// Returns true if a marker in this datastore names an open decision or a wrong key.
     pub fn may_have_wrong_keys(&self, at: usize) -> bool {
+        self.has_marker(at, dynomite_log::may_have_wrong_keys)
+    }
+
+    /// Returns true if this datastore has a marker that meets the condition.
+    fn has_marker(&self, at: usize, is_meant: fn(&[u8]) -> bool) -> bool {
         let [markers, _] = dynomite_log::Settings::default().own_keys();
         let (mut datastore, question) = (self.nodes[at].datastore.clone(), words(&format!("HGETALL {markers}")));
         let (reply, _) = datastore.serve(&mut OWN_DATABASE.into(), &question, self.wall_millis(at));
-        dynomite_log::Value::of(&reply).texts().into_iter().any(dynomite_log::may_have_wrong_keys)
+        dynomite_log::Value::of(&reply).texts().into_iter().any(is_meant)
     }
 }
 
@@ -377,6 +382,11 @@ impl Run {
         let is_newest = version.is_none_or(|version| version == Version::NEWEST);
         self.injected.push(Injected { at: world.now, node: at, fault, is_newest });
         inject(fault, at, world);
+        if fault == Fault::FlushMarker && self.cache.is_none() {
+            for at in world.members().into_iter().filter(|at| !world.has_marker(*at, |_| true)) {
+                self.losses.record_lost_marker(world.nodes[at].place.rack);
+            }
+        }
         self.timeline.observe(world);
     }
 
