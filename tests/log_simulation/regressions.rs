@@ -23,6 +23,7 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (WIDE + 9021, &[], &[Branch::InheritedDeadline]),
     (WIDE + 9917, &[], &[Branch::ExtensionAfterReply]),
     (STABLE + 3_001_081, &[], &[Branch::RebuildingForerunner]),
+    (STABLE + 720_006_003, &[], &[Branch::LateEffectAfterSkip]),
     (STABLE + FIRST_WITH_CHANGES + 9, &[JoinEverywhere, DiskLost, Kill, Isolate, Start], &[Branch::UnknownHolder]),
     (STABLE + 1, &[Kill, Stop, Start, Start, Isolate, LostConnection], &[Branch::SilentSource]),
     (STABLE + 15, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),

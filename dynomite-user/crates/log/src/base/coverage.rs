@@ -37,6 +37,8 @@ pub enum Branch {
     UnknownHolder,
     /// A whole replica asks for its stale keys although an earlier one is being rebuilt from another datacenter.
     RebuildingForerunner,
+    /// A key that waits for skipped writes gets an earlier effect, which cannot be merged with them.
+    LateEffectAfterSkip,
 }
 
 /// The rare events at the writers of one thread.

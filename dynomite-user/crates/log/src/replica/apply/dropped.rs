@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::steps::Step;
 use super::{Applier, is_remote, mismatch};
+use crate::base::coverage::Branch;
 use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::merge::Need;
@@ -116,7 +117,11 @@ impl Applier<'_> {
         if !self.state.phase.is_whole() {
             self.repair.queue.suspect(key, Cause::WrongValue, cx);
         } else if cx.holds(key) {
-            self.repair.queue.mark_as_unmerged(key, Staleness::Ahead, entry, ends_with, cx);
+            // A key that lacks skipped writes does not get the last one by an earlier entry, so its value must not prevail.
+            let stays_behind = ends_with == 0 && self.repair.queue.stale().get(key) == Some(Staleness::Behind);
+            Branch::LateEffectAfterSkip.record_if(|| stays_behind);
+            let staleness = if stays_behind { Staleness::Behind } else { Staleness::Ahead };
+            self.repair.queue.mark_as_unmerged(key, staleness, entry, ends_with, cx);
         }
     }
 
