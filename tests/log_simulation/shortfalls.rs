@@ -252,6 +252,22 @@ fn a_flush_while_the_node_is_away_is_noticed_although_most_keys_are_newer() {
 }
 
 #[test]
+fn evictions_explain_no_key_that_is_missing_after_a_flush() {
+    let mut world = cluster(&[3], false);
+    world.nodes[2].policy = Policy::AllKeys;
+    write(&mut world, "old", 40, "");
+    world.run(1500);
+    assert!(world.evict_key(2, b"old0"));
+    world.run(1500);
+    isolate(&mut world, 2);
+    world.flush_datastore(2, Some(0));
+    write(&mut world, "new", 150, "");
+    world.run(1500);
+    world.cuts.clear();
+    assert_eq!(keys(&mut world).len(), 190);
+}
+
+#[test]
 fn a_flush_is_noticed_beside_a_larger_database_and_with_a_policy_that_has_evicted_nothing() {
     for (policy, other_keys) in [(Policy::NoEviction, 100), (Policy::Volatile, 0), (Policy::AllKeys, 0)] {
         let mut world = cluster(&[3], false);

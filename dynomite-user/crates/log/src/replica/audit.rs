@@ -123,7 +123,7 @@ impl Check {
     /// Returns true if the datastore lacks more keys than it had. A datastore that catches up has got further keys since its count.
     fn shows_loss(&self, witness_count: u64) -> bool {
         if self.follows_flush {
-            return self.missing > if self.own.evicted.is_some() { self.found } else { 0 };
+            return self.missing > 0;
         }
         let lacking =
             u128::from(witness_count) * u128::from(self.missing) / u128::from(self.found + self.missing).max(1);

@@ -136,7 +136,10 @@ impl OutsideFlushes {
             let before = self.sizes.map(|size| Size { is_outdated: false, ..size });
             let has_fallen =
                 |number: u8| is_refilled || before[usize::from(number)].may_be_flushed(sizes[usize::from(number)].keys);
-            self.suspect_all(databases, has_evicted, has_fallen);
+            // A database may have got all its keys since the last count.
+            let old = self.sizes;
+            let is_emptied = |number: u8| old[usize::from(number)].may_be_flushed(sizes[usize::from(number)].keys);
+            self.suspect_all(databases, |number| !has_evicted || is_emptied(number), has_fallen);
         }
         (self.expected, self.sizes) = (count, sizes);
     }
@@ -158,7 +161,7 @@ impl OutsideFlushes {
             size.keys = 1 << (digits - 1);
         }
         if is_suspect {
-            self.suspect_all(view.settings.databases, false, |_| true);
+            self.suspect_all(view.settings.databases, |_| true, |_| true);
         }
     }
 
@@ -168,8 +171,8 @@ impl OutsideFlushes {
     }
 
     /// A datastore that has evicted keys lacks some in any case, so only its sizes can show which database was flushed.
-    fn suspect_all(&mut self, databases: Databases, has_evicted: bool, has_fallen: impl Fn(u8) -> bool) {
-        for number in (0..databases.count).filter(|number| !has_evicted || has_fallen(*number)) {
+    fn suspect_all(&mut self, databases: Databases, is_compared: impl Fn(u8) -> bool, has_fallen: impl Fn(u8) -> bool) {
+        for number in (0..databases.count).filter(|number| is_compared(*number) || has_fallen(*number)) {
             let suspect = self.suspects.entry(number).or_default();
             *suspect = Suspect { has_fallen: suspect.has_fallen || has_fallen(number), ..Suspect::default() };
         }
@@ -312,7 +315,7 @@ impl Audit {
         }
         if has_met_flush {
             let is_used = |number: u8| check.sizes.iter().any(|(database, ..)| *database == number);
-            flushes.suspect_all(view.settings.databases, has_evicted, is_used);
+            flushes.suspect_all(view.settings.databases, |_| !has_evicted, is_used);
             if view.has_other_copy() {
                 state.election.step_down("another client has flushed its datastore");
             }
