@@ -24,6 +24,10 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (WIDE + 9917, &[], &[Branch::ExtensionAfterReply]),
     (STABLE + 3_001_081, &[], &[Branch::RebuildingForerunner]),
     (STABLE + 720_006_003, &[], &[Branch::LateEffectAfterSkip]),
+    // An evicting datastore is flushed before its first keys are counted.
+    (STABLE + 720_006_039, &[], &[]),
+    // A witness begins its own rebuild while it is asked for a sample.
+    (STABLE + 720_006_495, &[], &[]),
     (STABLE + FIRST_WITH_CHANGES + 9, &[JoinEverywhere, DiskLost, Kill, Isolate, Start], &[Branch::UnknownHolder]),
     (STABLE + 1, &[Kill, Stop, Start, Start, Isolate, LostConnection], &[Branch::SilentSource]),
     (STABLE + 15, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),

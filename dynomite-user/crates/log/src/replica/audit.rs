@@ -414,8 +414,10 @@ impl Replica {
         if self.session.flight().is_some_and(|flight| flight.inquiry.info_at.is_some()) || self.audit.is_stale {
             return;
         }
+        // A witness that is no longer whole drops the request, and its rebuild may wait for the end of this check.
+        let will_reply = |peer| cx.is_source(peer) && cx.peers.gives_samples(peer, cx.now);
         let expire = |check: &mut Check| match &mut check.step {
-            Step::Pulling(pull) => pull.expire(ANSWER_TIMEOUT, |peer| cx.peers.gives_samples(peer, cx.now), cx),
+            Step::Pulling(pull) => pull.expire(ANSWER_TIMEOUT, will_reply, cx),
             Step::Answered(_, at) => cx.now.since(*at) >= ANSWER_TIMEOUT,
             Step::Proven => false,
         };
