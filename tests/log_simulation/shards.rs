@@ -72,7 +72,8 @@ fn a_flush_lists_no_key_of_another_database() {
     let before = world.nodes[0].work.bytes;
     assert_eq!(ask(&mut world, 0, 0, "FLUSHDB;EXISTS k"), "+OK\r\n:0\r\n");
     let bytes = world.nodes[0].work.bytes - before;
-    assert!(bytes < 20_000, "the flush has taken {bytes} bytes");
+    // One list of the first database has over 200 000 bytes.
+    assert!(bytes < 100_000, "the flush has taken {bytes} bytes");
     assert_eq!(keys(&mut world).len(), 5000);
 }
 
