@@ -69,7 +69,7 @@ pub const SCENARIOS: &[Scenario] = &[
         Install(1), Stop(Node(1)), Start(Node(1)), Ready, Install(2), HotRestart(2), Ready, STAYS,
         Downgrade(0), Start(Node(0)), Ready, STAYS,
         Install(0), Kill(Node(0)), Writes(50), Start(Node(0)), Ready, NewVersion, Writes(200), KeptLog], ..WITH_LOG },
-    // The procedure of docs/upgrades.md after the new version is in use.
+    // The procedure of docs/earlier-releases.md after the new version is in use.
     Scenario { name: "log-downgrade", steps: &[UPGRADE,
         Replication(0, "auto"), Stop(Node(0)), Start(Node(0)), Ready,
         Replication(1, "auto"), Stop(Node(1)), Start(Node(1)), Ready,
