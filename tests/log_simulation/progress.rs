@@ -27,6 +27,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dynomite_log::OVERFLOW_AFTER;
+
 use crate::faults::lags;
 use crate::model::Level;
 use crate::world::{Node, World};
@@ -41,8 +43,6 @@ const REBUILD: u64 = 2000;
 const REBUILDS: u64 = 5000;
 /// A request waits for up to a second for a leader, and then still has to be executed.
 const SLOW: u64 = 1300;
-/// A full log of the oldest version holds writes back until its oldest entry is so old.
-const OVERFLOW_AFTER: u64 = 2000;
 /// The time limit of a script at `dc_each_safe_quorum`, which is the longest one.
 const SCRIPT: u64 = 8000;
 
@@ -338,7 +338,7 @@ impl Timeline {
                 <= period.health.members.count_ones() as usize
         };
         // The log drops nothing for two seconds, so that a replica which returns by then needs no rebuild.
-        let first = attempt.ended.saturating_sub(SLOW + OVERFLOW_AFTER);
+        let first = attempt.ended.saturating_sub(SLOW + OVERFLOW_AFTER.as_millis() as u64);
         let is_new_fault = |period: &Period| period.from >= first && !period.is_calm();
         let is_delayed = attempt.error.is_none() && self.between(first, attempt.ended).iter().any(is_new_fault);
         !is_upgraded && (is_delayed || self.between(attempt.began, attempt.ended).iter().any(is_minority))

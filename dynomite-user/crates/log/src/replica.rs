@@ -69,6 +69,7 @@ pub use batches::batch_limit::{REPLY_BYTES, limit_by_size};
 pub use execute::job::{Job, RemoteCaller};
 pub use lifecycle::ending::{Left, Remainder};
 pub use redis::late_deletions::WRITTEN_LATER;
+pub use retention::truncation::OVERFLOW_AFTER;
 
 #[derive(Clone)]
 pub struct Replica {

@@ -18,7 +18,7 @@ use crate::transport::message::Content;
 use crate::transport::view::View;
 
 /// Until its oldest entry is so old, a full log only slows its writers down.
-const OVERFLOW_AFTER: Duration = Duration::from_secs(2);
+pub const OVERFLOW_AFTER: Duration = Duration::from_secs(2);
 /// Beyond this size only the files keep the stable entries for `Settings::retention`.
 const RETAINED_BYTES_MAX: usize = 4 << 20;
 
