@@ -3,22 +3,25 @@
 //! No replica is being rebuilt at the start of an episode. In a narrow seed only one host loses state in it. A wide seed has the same
 //! kind of schedule, with the clients of `workload` and with random features.
 
+mod setup;
+mod steps;
+
 use dynomite_log::{Version, Writer};
 use dynomite_tests::resp::words;
 
 use crate::cache;
 use crate::clients::Clients;
-use crate::datastore::{OWN_DATABASE, Policy};
-use crate::faults::{CHANGES, FAULTS, Fault, inject, outvotes_clock};
+use crate::datastore::OWN_DATABASE;
+use crate::faults::{Fault, inject, outvotes_clock};
 use crate::features::{Feature, Features};
-use crate::host::Restored;
 use crate::losses::{Losses, Lost};
 use crate::progress::{Attempt, Timeline};
 use crate::reports::Reports;
-use crate::ring::{Place, random_tokens};
-use crate::verdict::{self, Kind, Verdict};
-use crate::workload::{FIRST_CLIENT, Workload};
-use crate::world::{HAND_OVER, Slowness, World};
+use crate::ring::Place;
+use crate::verdict::Kind;
+use crate::workload::Workload;
+use crate::world::{HAND_OVER, World};
+pub use setup::{Focus, play};
 
 /// The seeds from this one on have racks of unequal nodes, and change the ring.
 pub const FIRST_WITH_CHANGES: u64 = 1 << 32;
@@ -30,7 +33,6 @@ pub const WITH_MEMCACHED: u64 = 1 << 42;
 /// The other seeds draw faults and delays from one generator.
 pub const STABLE_FAULTS: u64 = 1 << 43;
 
-const SHAPES: &[&[usize]] = &[&[3], &[3], &[3], &[5], &[2], &[3, 1], &[2, 2], &[3, 3], &[1, 1, 1]];
 /// After the faults all replicas must be ready within this time, and after the last write equal within that one.
 const RECOVERY: u64 = 10_000;
 const CONVERGENCE: u64 = 2000;
@@ -47,29 +49,6 @@ const LAST_PHASE: u64 = 3400;
 const LASTING_FAULTS: &[Fault] = &[
     Fault::Kill, Fault::Isolate, Fault::Pause, Fault::DatastoreDown, Fault::PauseDatastore, Fault::DatastoreRefuses, Fault::DiskFull,
 ];
-
-/// The faults that a feature adds to those of a seed.
-const FEATURE_FAULTS: &[(Feature, &[Fault])] = &[
-    (Feature::SeveralLosses, &[Fault::DatastoreRollback, Fault::PowerFailure, Fault::StopWithoutFiles]),
-    (Feature::Removals, &[Fault::RemoveRunning, Fault::RemoveRunning]),
-    (Feature::Overflow, &[Fault::Isolate, Fault::CutDatacenter]),
-    (Feature::SlowDatastores, &[Fault::SlowDatastore, Fault::SlowDatastore]),
-    (Feature::NoDirectory, &[Fault::Kill, Fault::Kill, Fault::Stop]),
-    (Feature::Flushes, &[Fault::FlushKeys, Fault::FlushMarker]),
-    (Feature::ClockJumps, &[Fault::ClockJump, Fault::ClockJump]),
-    (
-        Feature::Snapshots,
-        &[Fault::Restore(Restored::Host), Fault::Restore(Restored::Files), Fault::Restore(Restored::Datastore)],
-    ),
-];
-
-/// Narrows what seeds play.
-#[derive(Clone, Copy)]
-pub struct Focus<'a> {
-    /// Unless it is empty, only these faults occur.
-    pub faults: &'a [Fault],
-    pub features: Option<Features>,
-}
 
 /// A fault that a seed has had.
 #[derive(Clone, Copy)]
@@ -127,93 +106,7 @@ impl World {
     }
 }
 
-/// Returns the tokens of one to three nodes, and of two spare ones.
-fn random_rack(random: &mut fastrand::Rng) -> Vec<Vec<u32>> {
-    let mut nodes: Vec<Vec<u32>> = Vec::new();
-    for _ in 0..random.usize(1..4) {
-        let tokens = random_tokens(random);
-        nodes.extend(nodes.iter().flatten().all(|token| !tokens.contains(token)).then_some(tokens));
-    }
-    [nodes, vec![Vec::new(); 2]].concat()
-}
-
-pub fn play(seed: u64, focus: Focus<'_>) -> Verdict {
-    let (mut random, mut wide_random) = (fastrand::Rng::with_seed(seed), fastrand::Rng::with_seed(!seed));
-    let is_cache = seed & WITH_MEMCACHED != 0;
-    let (is_wide, has_databases) = (seed & WIDE != 0 && !is_cache, seed & WITH_DATABASES != 0);
-    let features = match is_wide {
-        true => focus.features.unwrap_or(Features::random(&mut wide_random)),
-        false if is_cache => focus.features.unwrap_or(cache::random_features(&mut wide_random)),
-        false => Features::of(&[Feature::FixedKeys]),
-    };
-    let racks = SHAPES[random.usize(..SHAPES.len())];
-    let mut kinds: Vec<Fault> = (0..random.usize(2..7)).map(|_| FAULTS[random.usize(..FAULTS.len())]).collect();
-    let has_changes = seed & !(WITH_DATABASES | WIDE | WITH_MEMCACHED | STABLE_FAULTS) >= FIRST_WITH_CHANGES;
-    if has_changes {
-        kinds.extend((0..random.usize(2..8)).map(|_| CHANGES[random.usize(..CHANGES.len())]));
-    }
-    kinds.extend(FEATURE_FAULTS.iter().filter(|(feature, _)| features.has(*feature)).flat_map(|(_, faults)| *faults));
-    kinds.extend(is_cache.then(|| cache::FAULTS[random.usize(..cache::FAULTS.len())]));
-    if !focus.faults.is_empty() {
-        kinds = focus.faults.to_vec();
-    }
-    kinds.extend([Fault::Start, Fault::Start, Fault::Reconnect]);
-    tracing::info!("racks {racks:?}, faults {kinds:?}, features {features:?}");
-    let mut world =
-        if has_changes { World::with_tokens(random, racks, random_rack) } else { World::new(random, racks) };
-    let mut run = Run {
-        clients: features.has(Feature::FixedKeys).then(|| Clients::new(&mut world, has_databases)),
-        workload: is_wide.then(|| Workload::new(&world, wide_random.fork(), features, has_databases)),
-        cache: is_cache.then(|| cache::equip(&mut world, wide_random.fork(), features)),
-        timeline: Timeline::new(&world),
-        losses: Losses::new(racks),
-        reports: Reports::default(),
-        injected: Vec::new(),
-        evicting_rack: None,
-        aims_at_calls: is_cache && seed % 4 < 2,
-        fault_random: (seed & STABLE_FAULTS != 0).then(|| wide_random.fork()),
-        random: wide_random,
-        features,
-        world,
-    };
-    run.equip();
-    let mut verdict = match run.play(&kinds) {
-        Ok(()) if is_cache => cache::judge(&mut run),
-        Ok(()) => verdict::judge(&mut run),
-        Err((kind, text)) => Verdict::of_abort(kind, text, &run),
-    };
-    verdict.setting = format!("racks {racks:?}, features {features:?}");
-    verdict
-}
-
 impl Run {
-    /// Gives the nodes what the features ask for.
-    fn equip(&mut self) {
-        let (world, has) = (&mut self.world, |feature| self.features.has(feature));
-        // 100 Mbit/s carry a large value to all replicas within a second, and 10 Mbit/s carry the small ones.
-        let bandwidth = if has(Feature::LargeValues) || has(Feature::Overflow) { 12_500_000 } else { 1_250_000 };
-        for node in &mut world.nodes {
-            node.bandwidth = has(Feature::LimitedLinks).then_some(bandwidth);
-            node.is_memory_only = has(Feature::NoDirectory);
-            node.policy = if has(Feature::Eviction) { Policy::AllKeys } else { Policy::NoEviction };
-            if has(Feature::SlowDatastores) {
-                node.slowness = Slowness { micros_per_command: self.random.u64(..200), nanos_per_byte: 2 };
-            }
-        }
-        self.evicting_rack =
-            has(Feature::Eviction).then(|| world.nodes[self.random.usize(..world.nodes.len())].place.rack);
-        if has(Feature::Overflow) || has(Feature::LargeValues) {
-            world.bytes_max = if has(Feature::Overflow) { 128 << 10 } else { 64 << 20 };
-            if has(Feature::Overflow) {
-                world.disk_factor = [1, 1, 4, 1000][self.random.usize(..4)];
-            }
-            for at in world.members() {
-                world.kill(at, true);
-                world.start(at);
-            }
-        }
-    }
-
     /// Call this before the choices of the schedule that follow a run of the world. With `STABLE_FAULTS` they then do not depend
     /// on how many numbers the delays have drawn.
     fn reseed(&mut self) {
@@ -453,57 +346,5 @@ impl Run {
     pub fn explains(&self, attempt: &Attempt, may_await_copy: bool) -> bool {
         self.timeline.explains(attempt, may_await_copy)
             || self.features.has(Feature::Overflow) && self.timeline.may_have_full_log(attempt)
-    }
-
-    fn stop_clients(&mut self) {
-        self.cache.iter_mut().for_each(|clients| clients.is_stopped = true);
-        self.clients.iter_mut().for_each(|clients| clients.is_stopped = true);
-        self.workload.iter_mut().for_each(|workload| workload.is_stopped = true);
-    }
-
-    fn unanswered(&self) -> Vec<String> {
-        let pending = self.workload.iter().flat_map(Workload::pending).map(ToString::to_string);
-        let pending = pending.chain(self.cache.iter().flat_map(cache::Clients::unanswered));
-        self.clients.iter().flat_map(Clients::unanswered).chain(pending).collect()
-    }
-
-    fn step(&mut self) -> Result<(), String> {
-        self.world.step();
-        self.timeline.observe(&self.world);
-        if let Some(workload) = &mut self.workload {
-            let replies: Vec<_> = self.world.replies.extract_if(.., |(client, _)| *client >= FIRST_CLIENT).collect();
-            replies.iter().try_for_each(|(client, bytes)| workload.on_reply(*client, bytes, &self.world))?;
-            self.world.deaths.iter().for_each(|node| workload.on_death(*node));
-            workload.step(&mut self.world);
-            if let Some(rack) = self.evicting_rack.filter(|_| self.random.u8(..40) == 0) {
-                workload.evict(rack, &mut self.world);
-            }
-        }
-        self.step_cache()?;
-        match &mut self.clients {
-            Some(clients) => clients.step(&mut self.world)?,
-            None => self.world.deaths.clear(),
-        }
-        Ok(())
-    }
-
-    fn run(&mut self, millis: u64) -> Result<(), Abort> {
-        self.run_until(millis, |_| false).map(drop)
-    }
-
-    /// Runs the world until the condition holds. Returns false if it does not within this time.
-    fn run_until(&mut self, limit: u64, is_done: impl Fn(&Run) -> bool) -> Result<bool, Abort> {
-        for _ in 0..limit {
-            self.step().map_err(|why| (Kind::Other, why))?;
-            if self.world.now.is_multiple_of(20) && is_done(self) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    fn stuck(&self, what: &str) -> Abort {
-        let status = |node: &crate::world::Node| format!("\n{:?}", node.writer.as_ref().map(Writer::status));
-        (Kind::Stuck, format!("{what}{}", self.world.nodes.iter().map(status).collect::<String>()))
     }
 }
