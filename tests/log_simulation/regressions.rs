@@ -28,6 +28,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 720_006_039, &[], &[]),
     // A witness begins its own rebuild while it is asked for a sample.
     (STABLE + 720_006_495, &[], &[]),
+    // A request for keys comes through a relay, after its repetition on the direct link.
+    (STABLE + 720_007_086, &[], &[]),
     (STABLE + FIRST_WITH_CHANGES + 9, &[JoinEverywhere, DiskLost, Kill, Isolate, Start], &[Branch::UnknownHolder]),
     (STABLE + 1, &[Kill, Stop, Start, Start, Isolate, LostConnection], &[Branch::SilentSource]),
     (STABLE + 15, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),

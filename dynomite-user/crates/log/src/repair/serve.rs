@@ -68,16 +68,21 @@ impl Server {
         self.0.is_empty()
     }
 
-    /// Replaces the peer's earlier request of the same kind.
+    /// The peer's other requests stay. One that it has given up may come through a relay, after the one that it waits for.
     pub fn add(&mut self, peer: NodeId, message: Message, since: Moment) {
-        let kind = std::mem::discriminant(&message);
-        self.0.retain(|other| other.peer != peer || std::mem::discriminant(&other.message) != kind);
+        self.expire(since);
         self.0.push_back(Waiting { peer, message, since, given_bytes: 0 });
     }
 
+    fn expire(&mut self, now: Moment) {
+        self.0.retain(|waiting| now.since(waiting.since) < ANSWER_TIMEOUT);
+    }
+
     /// A part of a `Want` is answered with these values. Returns true if its rest is dropped.
-    pub fn on_given(&mut self, peer: NodeId, images: &[Image]) -> bool {
-        let Some(at) = self.0.iter().position(|one| one.peer == peer && one.given_bytes > 0) else { return false };
+    pub fn on_given(&mut self, peer: NodeId, request: u64, images: &[Image]) -> bool {
+        let is_rest =
+            |one: &Waiting| one.peer == peer && matches!(one.message, Message::Want { id, .. } if id == request);
+        let Some(at) = self.0.iter().position(is_rest) else { return false };
         self.0[at].given_bytes += images.iter().flat_map(|image| &image.dump).map(Bytes::len).sum::<usize>();
         self.0[at].given_bytes > GIVEN_BYTES_MAX && self.0.remove(at).is_some()
     }
@@ -104,7 +109,7 @@ impl Repair {
         batch: &mut Batch,
         view: &View,
     ) -> Vec<Served> {
-        self.server.0.retain(|waiting| view.now.since(waiting.since) < ANSWER_TIMEOUT);
+        self.server.expire(view.now);
         let mut served = Vec::new();
         let mut rests = Vec::new();
         while let Some(at) = self.next_request(state, reach)
@@ -114,7 +119,7 @@ impl Repair {
                 Message::Want { id, mut keys, after } => {
                     if keys.len() > PART_KEYS {
                         let message = Message::Want { id, keys: keys.split_off(PART_KEYS), after };
-                        rests.push(Waiting { peer, message, since: view.now, given_bytes: given_bytes + 1 });
+                        rests.push(Waiting { peer, message, since: view.now, given_bytes });
                     }
                     let is_untouched = state.eviction.reads_without_touching();
                     if is_untouched {
@@ -204,5 +209,19 @@ impl Repair {
             keys.extend(self.queue.iter().filter(|(_, repair)| repair.is_wanted()).map(|(key, _)| key.clone()));
         }
         Some((cursor, keys))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_waits_until_its_timeout_whichever_comes_after_it() {
+        let mut server = Server::default();
+        for (id, at, waiting) in [(2, Moment(0), 1), (1, Moment(1), 2), (3, Moment(0) + ANSWER_TIMEOUT, 2)] {
+            server.add(NodeId(1), Message::Want { id, keys: Vec::new(), after: Vector::default() }, at);
+            assert_eq!(server.0.len(), waiting, "request {id}");
+        }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use dynomite_base::Moment;
 use dynomite_protocol::Database;
 
 use super::Audit;
@@ -17,13 +18,14 @@ use crate::replica::batches::flight::Flight;
 use crate::state::ReplicaState;
 use crate::state::phase::Phase;
 use crate::transport::message::{Message, Sample};
+use crate::transport::pull::ANSWER_TIMEOUT;
 use crate::transport::view::View;
 
 /// The number of keys that one step asks for in each database, and that its answer has at most.
 const STEP: &[u8] = b"500";
 const KEYS_MAX: usize = 128;
 
-/// The questions that wait for a batch, at most one of each replica.
+/// The questions that wait for a batch.
 #[derive(Clone, Default)]
 pub struct Samples(Vec<Lookup>);
 
@@ -33,6 +35,7 @@ pub struct Lookup {
     id: u64,
     class: Class,
     cursor: Bytes,
+    since: Moment,
     step: Step,
 }
 
@@ -48,9 +51,10 @@ impl Samples {
         self.0.is_empty()
     }
 
-    pub fn serve(&mut self, to: NodeId, id: u64, class: Class, cursor: Bytes) {
-        self.0.retain(|lookup| lookup.to != to);
-        self.0.push(Lookup { to, id, class, cursor, step: Step::Due });
+    /// The replica's other questions stay until their timeout, for the same reason as in `Server::add`.
+    pub fn serve(&mut self, to: NodeId, id: u64, class: Class, cursor: Bytes, now: Moment) {
+        self.0.retain(|lookup| now.since(lookup.since) < ANSWER_TIMEOUT);
+        self.0.push(Lookup { to, id, class, cursor, since: now, step: Step::Due });
     }
 
     /// Returns true if the next batch makes an answer, which has the counts of that moment.
@@ -93,14 +97,14 @@ impl Audit {
         replies: &mut Frames<'_>,
         cx: &mut Context,
     ) {
-        let Lookup { to, id, class, cursor, step } = lookup;
+        let Lookup { to, id, class, cursor, since, step } = lookup;
         match step {
             Step::Due => {}
             Step::Scanning(scan) => {
                 let Some((cursor, mut keys)) = scan.read(replies) else { return };
                 keys.retain(|key| cx.is_in_range(key));
                 keys.truncate(if class.has_deadline { usize::MAX } else { KEYS_MAX });
-                self.samples.0.push(Lookup { to, id, class, cursor, step: Step::Listed(keys) });
+                self.samples.0.push(Lookup { to, id, class, cursor, since, step: Step::Listed(keys) });
             }
             Step::Listed(keys) => {
                 let deadlines: Vec<Option<i64>> = keys.iter().map(|_| integer(replies.take_one())).collect();

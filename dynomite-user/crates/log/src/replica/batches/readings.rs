@@ -92,7 +92,7 @@ impl Replica {
                 if !self.state.phase.is_whole() || flight.is_overtaken {
                     return;
                 }
-                let end = self.repair.server.on_given(peer, &images).then(Vec::new);
+                let end = self.repair.server.on_given(peer, id, &images).then(Vec::new);
                 for images in [images].into_iter().chain(end) {
                     let reply = Message::Images { id, images, taken: self.state.reached(&flight.applied) };
                     self.held.send_when_committed(&self.state, peer, reply, cx.now + ANSWER_TIMEOUT, cx);
