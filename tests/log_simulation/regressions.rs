@@ -30,6 +30,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 720_006_495, &[], &[]),
     // A request for keys comes through a relay, after its repetition on the direct link.
     (STABLE + 720_007_086, &[], &[]),
+    // After a long outage the first replica of a datacenter lacks a key, while the others wait for it.
+    (STABLE + 720_007_790, &[], &[]),
     (STABLE + FIRST_WITH_CHANGES + 9, &[JoinEverywhere, DiskLost, Kill, Isolate, Start], &[Branch::UnknownHolder]),
     (STABLE + 1, &[Kill, Stop, Start, Start, Isolate, LostConnection], &[Branch::SilentSource]),
     (STABLE + 15, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),

@@ -176,7 +176,10 @@ impl Repair {
         let has_forerunner = cx.forerunners().any(|one| one.content == Content::Whole || !state.phase.is_whole());
         Branch::RebuildingForerunner.record_if(|| has_stale && !has_forerunner && cx.has_forerunner());
         let is_fed = |id| cx.peers.report(id, cx.now).is_some_and(|report| report.history.is_fed_from_afar);
-        let is_catching_up = feed.is_fetching() || cx.members.group().any(is_fed);
+        // The later replicas wait for one that is fed itself, so it must not wait for them.
+        let follows_other =
+            if feed.is_fed_from_afar(cx.now) { cx.has_forerunner() } else { cx.members.group().any(is_fed) };
+        let is_catching_up = feed.is_fetching() || follows_other;
         // The datacenter gets the keys of a long outage or a rebuild over the distance once.
         let is_due = |repair: &KeyRepair, is_near: bool| match repair.staleness {
             Some(Staleness::Awaited) => has_skipped,
