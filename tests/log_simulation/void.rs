@@ -4,6 +4,7 @@ use dynomite_log::rules::{Rule, WITHOUT};
 use dynomite_tests::resp::words;
 
 use crate::datastore::{Datastore, texts};
+use crate::histories::{QUORUM, cluster, isolate};
 use crate::shards::{ask, fill, replies};
 use crate::votes::at_quorum;
 use crate::world::World;
@@ -170,6 +171,37 @@ fn a_new_incarnation_undoes_all_void_writes_of_the_previous_one() {
         world.cuts.clear();
         world.run(5000);
         assert_eq!(void_keys(&mut world, leader), 0);
+    }
+}
+
+#[test]
+fn the_only_replica_of_a_datacenter_needs_no_other_one_after_a_decision_that_it_has_not_logged() {
+    let faults: [fn(&mut World); 3] =
+        [|world| world.nodes[0].is_disk_full = true, |world| world.disconnect(0), |world| world.kill(0, true)];
+    for (number, fault) in faults.into_iter().enumerate() {
+        let mut world = cluster(&[1, 1], false);
+        assert_eq!(ask(&mut world, 0, 0, &format!("{QUORUM};INCR n")), "+OK\r\n:1\r\n");
+        isolate(&mut world, 0);
+        world.send(0, 0, &words("INCR n"));
+        while !world.nodes[0].to_datastore.iter().any(|batch| batch.windows(4).any(|word| word == b"INCR")) {
+            world.step();
+        }
+        world.nodes[0].paused_until = world.now + 21;
+        world.run(20);
+        let millis = world.wall_millis(0);
+        assert_eq!(world.nodes[0].datastore.ask(&[b"GET", b"n"], millis), ["2"]);
+        fault(&mut world);
+        world.run(500);
+        world.nodes[0].is_disk_full = false;
+        if world.nodes[0].writer.is_none() {
+            world.start(0);
+        }
+        world.run(1500);
+        assert!(!replies(&mut world, 0).starts_with(':'), "fault {number}");
+        assert_eq!(ask(&mut world, 0, 1, &format!("{QUORUM};INCR n")), "+OK\r\n:3\r\n", "fault {number}");
+        world.cuts.clear();
+        assert!(world.rests_after(2000), "fault {number}");
+        assert_eq!(world.nodes[1].datastore.ask(&[b"GET", b"n"], millis), ["3"], "fault {number}");
     }
 }
 

@@ -5,6 +5,7 @@
 //! | the marker is behind the log | applies the entries again from there |
 //! | lost replies to the effects of other replicas | asks for those keys; keeps its values if all others lack them |
 //! | the marker is one own entry ahead | marks the keys of that unlogged batch as dirty; the datastore has their names |
+//! | the marker is one decision ahead | taints its keys; the only replica of a datacenter logs their images instead |
 //! | the marker is from before a merge of shards | applies the entries of the log's ancestors first |
 //! | no files, and a sealed marker | continues from the marker |
 //! | the marker is missing, open, too old, or older than a copied key | rebuilds the datastore |
@@ -359,9 +360,27 @@ impl Replica {
             self.append_own(entry, cx);
             self.mark_last_batch(Cause::Unlogged, last_keys, cx);
         }
-        if logged != *executed {
-            self.mark_last_batch(Cause::WrongValue, last_keys, cx);
+        if logged == *executed {
+            return;
         }
+        match (executed, last_keys) {
+            // A copy could only come from another datacenter, and this one would decide nothing while that is away.
+            (Some(last), Some(keys)) if self.has_decided_alone(last, cx) && Rule::LostReply.holds() => {
+                cx.calls.on_void_kept(cx.now);
+                self.repair.publish_now(&Vec::from_iter(keys.iter().cloned()), cx);
+            }
+            _ => self.mark_last_batch(Cause::WrongValue, last_keys, cx),
+        }
+    }
+
+    /// Returns true if no other replica can have a decision that this log lacks, or can repeat its calls as the leader.
+    fn has_decided_alone(&self, decision: &Executed, view: &View) -> bool {
+        let election = &self.state.election;
+        // An earlier incarnation may have sent the decision before it lost its log.
+        decision.term.1 == election.origin()
+            && decision.term == election.base().term
+            && election.voters().len() == 1
+            && view.members.group().count() == 1
     }
 
     /// The datastore has these entries, and no process has read the replies to their effects.
