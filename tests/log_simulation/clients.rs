@@ -158,8 +158,9 @@ impl Clients {
         for (at, bytes) in std::mem::take(&mut world.replies) {
             self.receive(at, &bytes, world)?;
         }
-        for node in std::mem::take(&mut world.deaths) {
-            for client in self.clients.iter_mut().filter(|client| client.node == node) {
+        let (deaths, closed) = (std::mem::take(&mut world.deaths), std::mem::take(&mut world.closed));
+        for (at, client) in self.clients.iter_mut().enumerate() {
+            if deaths.contains(&client.node) || closed.contains(&at) {
                 (client.pending, client.inbox, client.watched) = (None, Vec::new(), None);
             }
         }

@@ -59,6 +59,8 @@ mod overflow;
 #[cfg(test)]
 mod overload;
 #[cfg(test)]
+mod own_writes;
+#[cfg(test)]
 mod pace;
 #[cfg(test)]
 mod planned;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use dynomite_base::{Address, Moment};
-use dynomite_log::call::{Caller, Outcome, Submission};
+use dynomite_log::call::{Caller, Failure, Outcome, Submission};
 use dynomite_protocol::Protocol;
 use dynomite_proxy::connection::memory::{InMemory, Input, StreamId, StreamOutput};
 use dynomite_proxy::connection::worker::Worker as RealWorker;
@@ -29,6 +29,10 @@ pub struct Worker {
     to_datastore: VecDeque<(StreamId, Vec<u8>)>,
     is_readable: bool,
     has_news: bool,
+    /// A call has failed in the only way after which the worker may close a client.
+    may_close: bool,
+    /// The clients that it has closed. Their next requests make new connections.
+    pub closed: Vec<usize>,
 }
 
 impl Worker {
@@ -40,8 +44,8 @@ impl Worker {
         let settings = in_memory_settings(&["timeout: 3000", "hash_tag: '{}'", datastore]);
         let mut real = RealWorker::in_memory(settings, topology.into(), control);
         real.begin_wakeup(now);
-        let (clients, datastores, to_datastore) = Default::default();
-        Worker { real, clients, datastores, to_datastore, is_readable: false, has_news: true }
+        let (clients, datastores, to_datastore, closed) = Default::default();
+        Worker { real, clients, datastores, to_datastore, is_readable: false, has_news: true, may_close: false, closed }
     }
 
     pub fn send(&mut self, client: usize, bytes: &[u8], now: Moment) {
@@ -53,6 +57,7 @@ impl Worker {
 
     pub fn answer(&mut self, answers: Vec<(Caller, Outcome)>, now: Moment) {
         for (caller, outcome) in answers {
+            self.may_close |= outcome == Err(Failure::DatastoreUnfit);
             self.real.begin_wakeup(now);
             self.real.coordinator.on_call_answered(caller.number, outcome, usize::MAX, now, &mut self.real.io);
             self.has_news = true;
@@ -101,6 +106,11 @@ impl Worker {
                 let client = self.clients.iter().find(|(_, own)| **own == stream).map(|(client, _)| *client);
                 match (output, client) {
                     (StreamOutput::Bytes(bytes), Some(client)) => replies.push((client, bytes)),
+                    (StreamOutput::Shutdown | StreamOutput::Close, Some(client)) if self.may_close => {
+                        self.clients.remove(&client);
+                        self.closed.push(client);
+                        self.input(stream, Input::Closed);
+                    }
                     (output, Some(client)) => panic!("client {client} gets {output:?}"),
                     (StreamOutput::Dial(Address::Unix(_)), None) => {
                         self.datastores.push((stream, 0));

@@ -131,10 +131,17 @@ impl Workload {
     }
 
     pub fn on_death(&mut self, node: usize) {
-        for client in self.clients.iter_mut().filter(|client| client.node == node) {
-            *client = Client { node, connection: self.connections, ..Client::default() };
-            self.connections += 1;
+        for at in 0..self.clients.len() {
+            if self.clients[at].node == node {
+                self.on_closed(FIRST_CLIENT + at);
+            }
         }
+    }
+
+    pub fn on_closed(&mut self, client: usize) {
+        let client = &mut self.clients[client - FIRST_CLIENT];
+        *client = Client { node: client.node, connection: self.connections, ..Client::default() };
+        self.connections += 1;
     }
 
     pub fn on_reply(&mut self, client: usize, bytes: &[u8], world: &World) -> Result<(), String> {

@@ -132,6 +132,8 @@ pub struct World {
     pub replies: Vec<(usize, Vec<u8>)>,
     /// Calls that were in progress at a node when it died.
     pub deaths: Vec<usize>,
+    /// The clients that a node has closed, after their `replies`.
+    pub closed: Vec<usize>,
     pub bytes_max: usize,
     /// The files may take so many times as much.
     pub disk_factor: u64,
@@ -174,10 +176,22 @@ impl World {
             |place| Node { place, datastore: Datastore::new(random.u64(..)), is_datastore_up: true, ..Node::default() };
         let nodes = places.into_iter().map(node).collect();
         let (jitter, bytes_max) = ([1, 4, 30][random.usize(..3)], [64 << 20, 2 << 20][random.usize(..2)]);
-        let (cuts, replies, deaths, meter) = Default::default();
+        let (cuts, replies, deaths, closed, meter) = Default::default();
         let level = ConsistencyLevel::DcOne;
-        let mut world =
-            World { random, now: 0, nodes, cuts, replies, deaths, bytes_max, disk_factor: 1, jitter, meter, level };
+        let mut world = World {
+            random,
+            now: 0,
+            nodes,
+            cuts,
+            replies,
+            deaths,
+            closed,
+            bytes_max,
+            disk_factor: 1,
+            jitter,
+            meter,
+            level,
+        };
         world.run_meter();
         (0..world.nodes.len()).for_each(|node| world.start(node));
         world
@@ -365,6 +379,7 @@ impl World {
         };
         let (submissions, work) = worker.run(is_free.then_some(&mut serve), &mut self.replies, moment);
         self.replies[answered..].iter().for_each(|(client, reply)| self.meter.on_reply(*client, reply.len()));
+        self.closed.append(&mut worker.closed);
         node.has_news |= !submissions.is_empty();
         submissions.into_iter().for_each(|submission| writer.submit(submission));
         node.add_work(work, self.now);

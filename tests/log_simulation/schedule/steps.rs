@@ -28,6 +28,9 @@ impl Run {
             let replies: Vec<_> = self.world.replies.extract_if(.., |(client, _)| *client >= FIRST_CLIENT).collect();
             replies.iter().try_for_each(|(client, bytes)| workload.on_reply(*client, bytes, &self.world))?;
             self.world.deaths.iter().for_each(|node| workload.on_death(*node));
+            for client in self.world.closed.extract_if(.., |client| *client >= FIRST_CLIENT) {
+                workload.on_closed(client);
+            }
             workload.step(&mut self.world);
             if let Some(rack) = self.evicting_rack.filter(|_| self.random.u8(..40) == 0) {
                 workload.evict(rack, &mut self.world);

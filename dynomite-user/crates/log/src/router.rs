@@ -210,6 +210,10 @@ impl Router {
         if let (Choice::Final(..) | Choice::Home(_), Some(replica)) = (choice, replica) {
             after.join(&replica.state().log.available_part(self.acknowledged.before(task.call.level)));
         }
+        // These count even if this node cannot supply them, because only their own clients then wait.
+        for write in task.call.follows.iter().filter(|write| write.tokens.overlaps(&cx.tokens)) {
+            after.join(&write.entries);
+        }
         if let (Choice::Execute(_) | Choice::Final(..), Some(replica)) = (choice, replica) {
             if task.call.is_cached && matches!(choice, Choice::Final(..)) {
                 // The datastore reports a change before it answers the batch, and the client may already have heard of it.
@@ -238,7 +242,10 @@ impl Router {
         let has_expired = task.call.timeout == 0 && task.blocking.is_none() && matches!(task.sender, Sender::Worker(_));
         let choice = match choice {
             Choice::Execute(_) | Choice::Final(..) | Choice::Home(_) if has_expired => Choice::Wait(Failure::Lagging),
-            Choice::Home(to) if self.acknowledged.may_be_overtaken(&after, to, cx) => Choice::Wait(Failure::NoReplica),
+            // In the version that needs this wait, a shared call is returned to its worker below.
+            Choice::Home(to) if !task.call.may_be_unshared() && self.acknowledged.may_be_overtaken(&after, to, cx) => {
+                Choice::Wait(Failure::NoReplica)
+            }
             Choice::Final(to, _) | Choice::Home(to)
                 if task.call.has_writes && cx.peers.load(to, cx.now) == Load::Congested =>
             {

@@ -65,6 +65,9 @@ pub struct Call {
     /// The client reads through the leader, so its reply need not wait for the datastore of its own node.
     #[serde(skip)]
     pub reads_by_leader: bool,
+    /// The writes that its clients have made at `Level::One`. The leader waits for those of its shard.
+    #[serde(skip)]
+    pub follows: Vec<LastWrite>,
     /// The number of requests, if the call comes from a worker.
     #[serde(skip)]
     pub requests: u32,
@@ -232,7 +235,8 @@ pub enum Failure {
     NoDatastore,
     /// The call was not executed, because the datastores refuse the log's own commands.
     BatchRefused,
-    /// The call was not executed, because the datastores lack data, or have wrong clocks.
+    /// The call was not executed, because the datastores lack data, or have wrong clocks. That includes entries which
+    /// the call follows, and which the log has not got in time.
     DatastoreUnfit,
     /// The call was not executed, because it has waited in a replica's queue until its deadline.
     Lagging,

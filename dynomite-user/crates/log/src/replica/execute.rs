@@ -34,7 +34,7 @@ use crate::storage::log::Log;
 /// A batch takes no further call beyond these sizes.
 const COMMANDS_MAX: usize = 4096;
 const BYTES_MAX: usize = 8 << 20;
-/// A shared call waits so long for the copy of a key. Then only the client of that key goes on waiting.
+/// A shared call waits so long for the copy of a key, or for an entry. Then only the client that needs it goes on waiting.
 const SHARED_WAIT_MAX: Duration = Duration::from_millis(10);
 
 /// Turns calls into commands, and their replies into effects.
@@ -129,8 +129,9 @@ impl Replica {
 
 impl Executor {
     /// Returns true if the requests of one client would delay or fail the others of this call.
-    fn must_unshare(&self, queue: &Queue, job: &Job, cx: &Context) -> bool {
-        let is_stuck = || cx.now.since(job.since) >= SHARED_WAIT_MAX && queue.lacks_keys_of(&job.call, cx);
+    fn must_unshare(&self, log: &Log, queue: &Queue, job: &Job, cx: &Context) -> bool {
+        let lacks_data = || queue.lacks_keys_of(&job.call, cx) || !log.logged().includes(&job.after);
+        let is_stuck = || cx.now.since(job.since) >= SHARED_WAIT_MAX && lacks_data();
         job.call.clients() > self.batch_limit.calls()
             || job.term.is_some() && (queue.needs_refused_key(&job.call) || is_stuck())
     }
@@ -142,8 +143,8 @@ impl Executor {
         } else if !cx.calls.may_repeat(&job.call, cx.now) {
             Some(Failure::Unconfirmed)
         } else if self.batch_limit.is_too_late(cx.now.since(job.since), job.deadline.since(cx.now)) {
-            Some(if job.call.has_writes && log.is_full(cx) { Failure::LogFull } else { job.failure })
-        } else if job.call.may_be_unshared() && self.must_unshare(queue, job, cx) {
+            Some(job.late_failure(log, cx))
+        } else if job.call.may_be_unshared() && self.must_unshare(log, queue, job, cx) {
             Some(Failure::Unshared)
         } else {
             let is_refused = job.term.is_some() && queue.needs_refused_key(&job.call);

@@ -1,4 +1,5 @@
 //! The writes that this node has acknowledged. No later call may overtake them, whichever replica executes it.
+//! That holds for those in this node's log. The others hold up only their own clients, through `Call::follows`.
 
 use std::collections::BTreeMap;
 

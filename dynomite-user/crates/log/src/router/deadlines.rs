@@ -20,15 +20,14 @@ impl Router {
     #[cold]
     pub(super) fn retry(&mut self, replica: Option<&Replica>, cx: &mut Context) {
         let own = replica.map_or(Fitness::Unable, |replica| replica.fitness(cx));
-        let is_full = replica.is_some_and(|replica| replica.state().log.is_full(cx));
         // Jobs in the queue have not been executed, and another replica may be better now.
         let is_stale = |job: &Job| own == Fitness::Unable || job.deadline <= cx.now;
         let (stale, jobs) = self.jobs.drain(..).partition(is_stale);
         self.jobs = jobs;
         for job in Vec::from(stale) {
             if let Some(task) = self.tasks.get_mut(&job.task) {
-                task.state =
-                    State::Waiting(if is_full && job.call.has_writes { Failure::LogFull } else { job.failure });
+                let failure = replica.map_or(job.failure, |replica| job.late_failure(&replica.state().log, cx));
+                task.state = State::Waiting(failure);
             }
         }
         self.has_waiting = !self.jobs.is_empty();

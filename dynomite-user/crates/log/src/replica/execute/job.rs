@@ -10,6 +10,8 @@ use crate::model::call::{Call, Failure, Level, Replies};
 use crate::model::entry::Term;
 use crate::model::position::{NodeId, Origin, Vector};
 use crate::replica::redis::calls::Plan;
+use crate::storage::log::Log;
+use crate::transport::view::View;
 
 /// Longer replies to one client are not repeated in a decision.
 const REPLIES_BYTES_MAX: usize = 16 << 10;
@@ -28,6 +30,19 @@ pub struct Job {
     pub search: Search,
     /// It fails in this way if it is not executed in time.
     pub failure: Failure,
+}
+
+impl Job {
+    /// Returns the failure for a job whose time is over.
+    pub fn late_failure(&self, log: &Log, view: &View) -> Failure {
+        if self.call.has_writes && log.is_full(view) {
+            Failure::LogFull
+        } else if self.term.is_some() && !log.logged().includes(&self.after) {
+            Failure::DatastoreUnfit
+        } else {
+            self.failure
+        }
+    }
 }
 
 /// Another node that has chosen this replica for a call.

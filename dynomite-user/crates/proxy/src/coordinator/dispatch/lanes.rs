@@ -146,8 +146,13 @@ impl Lanes {
         self.open.is_some() || !self.due.is_empty() || !self.others.is_empty()
     }
 
-    /// Returns what the writer must get now.
-    pub fn take_submissions(&mut self, worker: u32, now: Moment) -> Vec<Submission> {
+    /// Returns what the writer must get now. `complete` gets each run with its call, when the run's predecessor is answered.
+    pub fn take_submissions(
+        &mut self,
+        worker: u32,
+        complete: impl Fn(&Run, &mut Call),
+        now: Moment,
+    ) -> Vec<Submission> {
         self.close_open();
         for lane in self.due.drain(..) {
             let run = self.queued.get_mut(&lane).expect("a due lane has a run").remove(0);
@@ -163,7 +168,11 @@ impl Lanes {
             self.last_number += 1;
             self.bytes_in_progress += group.bytes;
             let caller = Caller { worker, number: self.last_number };
-            submissions.push(Submission::Call(caller, group.make_call(), group.runs[0].tokens.clone()));
+            let mut call = group.make_call();
+            for run in &group.runs {
+                complete(run, &mut call);
+            }
+            submissions.push(Submission::Call(caller, call, group.runs[0].tokens.clone()));
             self.in_progress.insert(self.last_number, group);
         }
         for mut submission in self.others.drain(..) {

@@ -2,7 +2,7 @@
 
 use dynomite_base::{Moment, StageTimes, Stat};
 use dynomite_log::Frames;
-use dynomite_log::call::{self, Level, Outcome, Replies};
+use dynomite_log::call::{self, Failure, Level, Outcome, Replies};
 use dynomite_log::memcached::reply_for_client;
 use dynomite_protocol::resp::scan::ReplyScanner;
 use dynomite_protocol::resp::{give_back, transaction};
@@ -47,6 +47,7 @@ struct Answer<'a> {
     frames: &'a [u8],
     /// The reply to each request if the call has failed. It is empty otherwise.
     error: &'a [u8],
+    failure: Option<Failure>,
 }
 
 impl Coordinator {
@@ -60,7 +61,7 @@ impl Coordinator {
         effects: &mut impl Effects,
     ) {
         let Some(group) = self.lanes.end(number, &outcome, now) else { return };
-        let mut error = Vec::new();
+        let (mut error, failure) = (Vec::new(), outcome.as_ref().err().copied());
         let mut replies = outcome.unwrap_or_else(|failure| {
             write_error(Protocol::Resp, failure.text(), &mut error);
             Replies::default()
@@ -76,7 +77,8 @@ impl Coordinator {
             if is_shared {
                 frames = &frames[..rest.by_ref().take(run.tickets.len()).map(<[u8]>::len).sum()];
             }
-            self.answer_run(&run, Answer { replies: &replies, frames, error: &error }, reply_bytes_max, now, effects);
+            let answer = Answer { replies: &replies, frames, error: &error, failure };
+            self.answer_run(&run, answer, reply_bytes_max, now, effects);
             self.lanes.recycle(run);
         }
         self.stats.set_stages(StageTimes::default());
@@ -85,7 +87,7 @@ impl Coordinator {
     fn answer_run(
         &mut self,
         run: &Run,
-        Answer { replies, frames, error }: Answer<'_>,
+        Answer { replies, frames, error, failure }: Answer<'_>,
         reply_bytes_max: usize,
         now: Moment,
         effects: &mut impl Effects,
@@ -102,12 +104,9 @@ impl Coordinator {
             state.logged.outstanding -= requests;
             state.logged.is_unapplied |= replies.is_unapplied;
             state.logged.wait.take_if(|_| run.call.wait.is_some());
-            for write in &replies.last_writes {
-                match state.logged.last_writes.iter_mut().find(|known| known.tokens.id() == write.tokens.id()) {
-                    // The next write may be executed by a replica that lacks this one.
-                    Some(known) => known.entries.join(&write.entries),
-                    None => state.logged.last_writes.push(write.clone()),
-                }
+            state.logged.on_writes(run.call.level, &replies.last_writes);
+            if state.logged.may_have_lost_write(run, failure) {
+                state.reply_queue.close(run.client, effects);
             }
             let is_watch = run.is_closed
                 && request_of(&run.call.frames)

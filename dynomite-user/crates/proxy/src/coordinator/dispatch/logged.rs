@@ -6,6 +6,7 @@
 
 mod barriers;
 pub(crate) mod deferred_messages;
+mod own_writes;
 pub(crate) mod probes;
 pub(crate) mod scripts;
 mod transactions;
@@ -48,7 +49,9 @@ pub(crate) struct LoggedClient {
     /// It waits in the writer, for an element or for replicas.
     pub wait: Option<Box<KeyWait>>,
     /// Its last write in each shard, for WAIT.
-    pub last_writes: Vec<LastWrite>,
+    last_writes: Vec<LastWrite>,
+    /// The same for its writes at `dc_one`.
+    plain_writes: Vec<LastWrite>,
     /// The other nodes were asked for the scripts of its next request.
     has_sought: bool,
     pub guards: Vec<Guard>,
@@ -386,8 +389,17 @@ impl Coordinator {
     #[inline]
     pub fn take_submissions(&mut self, worker: u32, now: Moment) -> Option<Vec<Submission>> {
         let logs = Some(self.control.replication.mode.logs()).filter(|logs| *logs > 0)?;
-        let submissions =
-            if self.lanes.has_submissions() { self.lanes.take_submissions(worker, now) } else { Vec::new() };
+        let name_writes = |run: &Run, call: &mut Call| {
+            let state = self.clients.get(run.client.0 as usize).and_then(Option::as_ref);
+            if let Some(state) = state.filter(|state| state.session.id() == run.lane.0) {
+                state.logged.name_writes(run, call);
+            }
+        };
+        let submissions = if self.lanes.has_submissions() {
+            self.lanes.take_submissions(worker, name_writes, now)
+        } else {
+            Vec::new()
+        };
         if self.logs_left < logs && matches!(self.control.replication.mode.phase(), Phase::Ending | Phase::Plain) {
             self.leave_log(logs);
         }
@@ -399,7 +411,9 @@ impl Coordinator {
     fn leave_log(&mut self, logs: u64) {
         // The writer's table of watched keys ends with it.
         self.break_watches();
-        self.clients.iter_mut().flatten().for_each(|state| state.logged.last_writes = Vec::new());
+        for state in self.clients.iter_mut().flatten() {
+            (state.logged.last_writes, state.logged.plain_writes) = Default::default();
+        }
         if self.lanes.is_idle() {
             self.logs_left = logs;
             self.control.replication.mode.count_idle_worker();

@@ -1,0 +1,51 @@
+//! A client's requests at quorum levels follow its writes at `dc_one`, even if only a replica that has failed has those.
+//!
+//! The leader waits for these writes. They may be lost for good, so a client that has waited in vain is closed.
+
+use dynomite_log::call::{Call, Failure, LastWrite, Level};
+
+use super::LoggedClient;
+use crate::coordinator::dispatch::lanes::Run;
+
+/// A blocking command is tried again after each failure, so it would wait for a lost write without an end.
+fn follows_writes(call: &Call) -> bool {
+    call.level != Level::One && call.wait.is_none()
+}
+
+fn add(known: &mut Vec<LastWrite>, write: &LastWrite) {
+    match known.iter_mut().find(|known| known.tokens.id() == write.tokens.id()) {
+        // The next write may be executed by a replica that lacks this one.
+        Some(known) => known.entries.join(&write.entries),
+        None => known.push(write.clone()),
+    }
+}
+
+impl LoggedClient {
+    #[inline]
+    pub fn on_writes(&mut self, level: Level, writes: &[LastWrite]) {
+        for write in writes {
+            add(&mut self.last_writes, write);
+            if level == Level::One {
+                add(&mut self.plain_writes, write);
+            }
+        }
+    }
+
+    fn writes_before<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = &'a LastWrite> {
+        self.plain_writes.iter().filter(|write| follows_writes(&run.call) && write.tokens.overlaps(&run.tokens))
+    }
+
+    /// Lets the call with a run of this client follow its writes.
+    #[inline]
+    pub fn name_writes(&self, run: &Run, call: &mut Call) {
+        for write in self.writes_before(run) {
+            add(&mut call.follows, write);
+        }
+    }
+
+    /// Returns true if a run may have failed because the leader has not got a write of this client.
+    #[inline]
+    pub fn may_have_lost_write(&self, run: &Run, failure: Option<Failure>) -> bool {
+        failure == Some(Failure::DatastoreUnfit) && self.writes_before(run).next().is_some()
+    }
+}
