@@ -91,8 +91,13 @@ pub fn may_have_keys(id: NodeId, view: &View) -> bool {
 }
 
 impl Size {
+    fn has_fallen_to(self, keys: u64) -> bool {
+        keys < self.keys.div_ceil(2)
+    }
+
+    /// An empty database may have got keys since the last count, and lost them again.
     fn may_be_flushed(self, keys: u64) -> bool {
-        keys < self.keys.div_ceil(2) || keys == 0 && self.is_outdated
+        self.has_fallen_to(keys) || keys == 0 && self.is_outdated
     }
 }
 
@@ -132,14 +137,15 @@ impl OutsideFlushes {
         let count = count_flushes(info);
         let is_refilled = std::mem::take(&mut self.is_refilled);
         if self.is_unexpected(count, 0) {
-            // An empty database may only be unused, so it stops the service only if it had keys.
-            let before = self.sizes.map(|size| Size { is_outdated: false, ..size });
-            let has_fallen =
-                |number: u8| is_refilled || before[usize::from(number)].may_be_flushed(sizes[usize::from(number)].keys);
-            // A database may have got all its keys since the last count.
-            let old = self.sizes;
-            let is_emptied = |number: u8| old[usize::from(number)].may_be_flushed(sizes[usize::from(number)].keys);
-            self.suspect_all(databases, |number| !has_evicted || is_emptied(number), has_fallen);
+            for number in 0..databases.count {
+                let (before, keys) = (self.sizes[usize::from(number)], sizes[usize::from(number)].keys);
+                // An empty database may only be unused, so it stops the service only if it had keys.
+                let has_fallen = is_refilled || before.has_fallen_to(keys);
+                // A datastore that has evicted keys lacks some in any case, so only its sizes show which database to compare.
+                if has_fallen || !has_evicted || before.may_be_flushed(keys) {
+                    self.suspect(number, has_fallen);
+                }
+            }
         }
         (self.expected, self.sizes) = (count, sizes);
     }
@@ -161,7 +167,9 @@ impl OutsideFlushes {
             size.keys = 1 << (digits - 1);
         }
         if is_suspect {
-            self.suspect_all(view.settings.databases, |_| true, |_| true);
+            for number in 0..view.settings.databases.count {
+                self.suspect(number, true);
+            }
         }
     }
 
@@ -170,12 +178,10 @@ impl OutsideFlushes {
             && Rule::OutsideFlush.holds()
     }
 
-    /// A datastore that has evicted keys lacks some in any case, so only its sizes can show which database was flushed.
-    fn suspect_all(&mut self, databases: Databases, is_compared: impl Fn(u8) -> bool, has_fallen: impl Fn(u8) -> bool) {
-        for number in (0..databases.count).filter(|number| is_compared(*number) || has_fallen(*number)) {
-            let suspect = self.suspects.entry(number).or_default();
-            *suspect = Suspect { has_fallen: suspect.has_fallen || has_fallen(number), ..Suspect::default() };
-        }
+    /// Begins the comparison of a database again. `has_fallen`: the datastore must not serve meanwhile.
+    fn suspect(&mut self, database: u8, has_fallen: bool) {
+        let suspect = self.suspects.entry(database).or_default();
+        *suspect = Suspect { has_fallen: suspect.has_fallen || has_fallen, ..Suspect::default() };
     }
 
     /// Returns true if the datastore must not serve while it is compared.
@@ -314,8 +320,12 @@ impl Audit {
             flushes.is_refilled = true;
         }
         if has_met_flush {
-            let is_used = |number: u8| check.sizes.iter().any(|(database, ..)| *database == number);
-            flushes.suspect_all(view.settings.databases, |_| !has_evicted, is_used);
+            for number in 0..view.settings.databases.count {
+                let is_used = check.sizes.iter().any(|(database, ..)| *database == number);
+                if is_used || !has_evicted {
+                    flushes.suspect(number, is_used);
+                }
+            }
             if view.has_other_copy() {
                 state.election.step_down("another client has flushed its datastore");
             }
