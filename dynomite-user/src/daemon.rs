@@ -18,7 +18,6 @@ mod former_members;
 mod guard;
 pub mod handover;
 mod healing;
-#[cfg(target_env = "gnu")]
 mod heap;
 mod holders_file;
 mod hot_keys;
@@ -136,7 +135,6 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
     // One thread is enough for signals, the stats port and periodic tasks, which must not block each other.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("control thread")?;
     let inside = runtime.enter();
-    #[cfg(target_env = "gnu")]
     heap::manage(parts.config.memory_budget());
     let signals = signals::Signals::install().context("signal handlers")?;
     let stats_listener = operators::listen(&parts.config.stats_listen, parts.config.backlog, &mut takeover)

@@ -81,7 +81,6 @@ impl Reloader {
         }
         self.log.set_format(log_format(config));
         self.cluster.reload_log_limits(config);
-        #[cfg(target_env = "gnu")]
         super::heap::set_budget(config.memory_budget());
         self.control.accounts.failed_logins().set_max(config.wrong_passwords_max);
         self.access.set(rules(config, &self.host_name, self.stats_tls.clone()));

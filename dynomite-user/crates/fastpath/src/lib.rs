@@ -74,7 +74,6 @@ pub use settings::{DatastoreProtocol, FastPathSettings, KernelRouting, OwnedKeys
 pub use shortcut::Shortcut;
 use slots::Slots;
 pub use sys::PausedReceive;
-#[cfg(target_env = "gnu")]
 pub use sys::allocator;
 use trust::Trust;
 pub use turn::{Turn, View};

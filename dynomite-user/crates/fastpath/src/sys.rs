@@ -361,6 +361,14 @@ pub mod allocator {
     }
 }
 
+/// Other C libraries have no such controls.
+#[cfg(not(target_env = "gnu"))]
+pub mod allocator {
+    pub fn set_mmap_threshold(_bytes: usize) {}
+    pub fn set_trim_threshold(_bytes: usize) {}
+    pub fn trim() {}
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::{Read, Write};
