@@ -1,5 +1,8 @@
 //! Starts and stops the worker threads, and derives their settings from the configuration.
 
+/// A transaction travels between nodes as one request, so it has the default limit of a request.
+const TRANSACTION_BYTES_MAX: usize = 512 << 20;
+
 #[cfg(test)]
 mod worker_tests;
 
@@ -405,7 +408,7 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
             outstanding_max: config.max_msgs.div_ceil(workers),
             // Unexpected values of 1 MiB then take a tenth of the budget.
             window_max: (config.memory_budget() / 10) >> 20,
-            transaction_bytes_max: (config.memory_budget() / 8).max(request_bytes_max),
+            transaction_bytes_max: (config.memory_budget() / 8).max(request_bytes_max).min(TRANSACTION_BYTES_MAX),
             compares_clocks: config.protocol == Protocol::Resp,
             read_levels: (!config.read_levels.is_empty()).then(|| config.read_levels.clone().into()),
             route: RouteSettings {

@@ -87,8 +87,6 @@ pub struct Transaction {
 
 pub const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 pub const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
-/// Limit on the bytes of one transaction: the default limit of a single request.
-const TRANSACTION_BYTES_MAX: usize = 512 << 20;
 
 impl Transaction {
     fn new() -> Transaction {
@@ -270,22 +268,13 @@ impl ConnectionState {
         self.0.get_or_insert_default().watch = Watch::Lost;
     }
 
-    /// Keeps a request for EXEC and writes `+QUEUED`. Returns false and writes an error if the transaction is too long.
-    pub fn enqueue(&mut self, request: &Request<'_>, reply: &mut Vec<u8>) -> bool {
-        let Some(transaction) = self.0.as_mut().and_then(|begun| begun.transaction.as_mut()) else { return false };
-        if transaction.is_aborted {
-            encode::status("QUEUED", reply);
-            return true;
+    /// Keeps a request for EXEC and writes `+QUEUED`. The caller limits the size of the transaction.
+    pub fn enqueue(&mut self, request: &Request<'_>, reply: &mut Vec<u8>) {
+        if let Some(transaction) = self.transaction_mut().filter(|transaction| !transaction.is_aborted) {
+            transaction.frames.extend_from_slice(request.frame);
+            transaction.shapes.push(resp3::shape_of(request));
         }
-        if transaction.frames.len() + request.frame.len() > TRANSACTION_BYTES_MAX {
-            self.abort_transaction();
-            encode::error("ERR Dynomite: the transaction is too long", reply);
-            return false;
-        }
-        transaction.frames.extend_from_slice(request.frame);
-        transaction.shapes.push(resp3::shape_of(request));
         encode::status("QUEUED", reply);
-        true
     }
 
     pub fn transaction_mut(&mut self) -> Option<&mut Transaction> {

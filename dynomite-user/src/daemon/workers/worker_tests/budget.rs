@@ -127,7 +127,7 @@ fn only_the_client_that_holds_most_replies_is_refused_and_closed() {
 fn a_transaction_beyond_its_share_is_not_executed() {
     let (mut rig, datastore, client) = Rig::single(|settings| settings.coordinator.transaction_bytes_max = 200_000);
     rig.send(client, &format!("MULTI\r\n{}EXEC\r\n", set('a', 50_000).repeat(6)));
-    let (queued, error) = ("+QUEUED\r\n", "-ERR Dynomite: The transaction exceeds its share of memory_bytes_max\r\n");
+    let (queued, error) = ("+QUEUED\r\n", "-ERR Dynomite: the transaction is too long\r\n");
     let aborted = "-EXECABORT Transaction discarded because of previous errors.\r\n";
     assert_takes(&mut rig, client, &["+OK\r\n", &queued.repeat(3), error, &queued.repeat(2), aborted].concat());
     assert!(!rig.ends.contains_key(&client));

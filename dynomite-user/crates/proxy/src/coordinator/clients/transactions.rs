@@ -40,7 +40,7 @@ impl Coordinator {
             // The connection stays open, because a client may write its whole transaction before it reads this error.
             _ if is_too_long => {
                 self.stats.bump(Stat::client_memory_errors);
-                Some("Dynomite: The transaction exceeds its share of memory_bytes_max".to_owned())
+                Some("Dynomite: the transaction is too long".to_owned())
             }
             Routing::Refused(why) => Some(format!("'{}' {why}", request.command.name)),
             Routing::Operator => {
@@ -61,12 +61,9 @@ impl Coordinator {
             self.stats.bump(Stat::client_refused_commands);
             return self.refuse(client, request, &why, effects);
         }
-        if state.begun.enqueue(request, reply) {
-            self.count(request);
-            self.record_deletion(client, request, true, effects);
-        } else {
-            self.stats.bump(Stat::client_refused_commands);
-        }
+        state.begun.enqueue(request, reply);
+        self.count(request);
+        self.record_deletion(client, request, true, effects);
         self.answer(client, reply, effects);
         Admission::Accepted
     }
