@@ -123,9 +123,9 @@ impl Links {
         }
     }
 
-    fn is_silent(&self, link: &Link, now: Moment) -> bool {
+    fn is_silent(&self, link: &Link, writer: &Writer, now: Moment) -> bool {
         let timeout = match link.dialled.and_then(|id| self.dials.get(&id)) {
-            _ if link.peer.is_some() => SILENCE_MAX,
+            _ if link.peer.is_some() => writer.extended(SILENCE_MAX),
             _ if !link.pipe.is_connected() => CONNECT_TIMEOUT,
             Some(dials) => dials.handshake_timeout,
             None => HANDSHAKE_TIMEOUT_MAX,
@@ -134,11 +134,11 @@ impl Links {
     }
 
     fn close_silent(&mut self, writer: &mut Writer, now: Moment) {
-        let silent = self.links.iter().filter(|(_, link)| self.is_silent(link, now));
+        let silent = self.links.iter().filter(|(_, link)| self.is_silent(link, writer, now));
         for index in silent.map(|(index, _)| index).collect::<Vec<_>>() {
             // This process may have been stopped itself.
             self.on_event(index, false, writer, now);
-            let Some(link) = self.links.get(index).filter(|link| self.is_silent(link, now)) else { continue };
+            let Some(link) = self.links.get(index).filter(|link| self.is_silent(link, writer, now)) else { continue };
             if link.peer.is_some() {
                 tracing::info!("a link of the log is closed: the other node has been silent for {SILENCE_MAX:?}");
             } else if link.pipe.is_connected()

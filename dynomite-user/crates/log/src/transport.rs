@@ -3,6 +3,7 @@
 pub mod feed;
 pub mod message;
 pub mod outbox;
+pub mod patience;
 pub mod peers;
 pub mod portion;
 pub mod pull;

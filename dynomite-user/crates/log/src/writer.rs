@@ -130,8 +130,9 @@ impl Writer {
     /// A writer wakes at least once in a `REPORT_PERIOD`. This one was busy or had no processor for longer.
     #[cold]
     fn on_stall(&mut self, gap: Duration) {
+        tracing::debug!("the writer has not run for {gap:?}");
         for replica in self.shards.values_mut().filter_map(|shard| shard.replica.as_mut()) {
-            replica.on_stall(gap);
+            replica.on_stall(gap, &self.cx);
         }
     }
 

@@ -107,7 +107,7 @@ pub enum Rule {
     Heartbeat,
     /// The time in which a writer has not run is not the silence of its datastore or its followers.
     Stall,
-    /// A datastore that sends bytes is not silent, and one that takes a large batch does not lag.
+    /// A datastore that sends bytes is not silent, and a large batch or value extends the time limits.
     Progress,
     /// An effect is merged with the reduced writes of its key.
     Reduction,

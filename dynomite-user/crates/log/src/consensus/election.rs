@@ -184,7 +184,7 @@ impl Election {
         match self.role {
             Role::Leader(_) => Some(view.id),
             _ => {
-                let heard = self.leader.filter(|(_, heard)| view.now.since(*heard) < LEASE);
+                let heard = self.leader.filter(|(_, heard)| view.now.since(*heard) < view.extended(LEASE));
                 heard.map(|(leader, _)| leader).filter(|leader| view.members.group().any(|id| id == *leader))
             }
         }

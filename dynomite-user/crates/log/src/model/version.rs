@@ -31,6 +31,8 @@ impl Version {
     pub const SHARED_CALLS: Version = Version(9);
     /// Shards with the same owners can merge.
     pub const SHARD_MERGES: Version = Version(9);
+    /// A node announces a large value before it falls silent over it.
+    pub const PATIENCE: Version = Version(9);
     pub const NEWEST: Version = Version::SHARED_CALLS;
 
     pub const fn number(self) -> u8 {

@@ -22,13 +22,12 @@ use crate::base::coverage::Branch;
 use crate::base::rules::invariant;
 use crate::context::Context;
 use crate::state::phase::Stop;
+use crate::transport::patience;
 use crate::transport::view::View;
 
 /// After this time without a reply the replica is unable, and a leader hands over. A script may take until its
 /// deadline, and so may a call that is repeated after such a change.
 const SILENCE: Duration = Duration::from_secs(1);
-/// A batch gets a millisecond more for so many bytes.
-const BYTES_A_MILLI: usize = 16 << 10;
 /// An idle datastore is asked for its marker so often.
 pub const IDLE_PERIOD: Duration = Duration::from_millis(500);
 
@@ -152,7 +151,7 @@ impl Replica {
         flight.applied.clone_from(&self.state.applied);
         flight.sent_at = view.now;
         flight.on_disk = view.on_disk;
-        flight.overdue_at = view.now + SILENCE;
+        flight.overdue_at = view.now + view.extended(SILENCE);
         flight
     }
 
@@ -175,7 +174,7 @@ impl Replica {
     }
 
     fn send_flight(&mut self, mut flight: Box<Flight>, cx: &mut Context) {
-        let transfer = Duration::from_millis((flight.batch.bytes() / BYTES_A_MILLI) as u64);
+        let transfer = patience::time_for(flight.batch.bytes());
         flight.overdue_at = flight.overdue_at.max(cx.now + SILENCE + batch_limit::grace(flight.costly)) + transfer;
         self.session.transfer_ends_at = self.session.transfer_ends_at.max(cx.now + transfer);
         if self.markers.needs_marker(&self.session, &flight, cx.now) {

@@ -113,7 +113,7 @@ impl Replica {
         // The leader's own decisions count as applied only with the next batch, but its datastore has them.
         let oldest = self.state.log.beyond(&self.state.applied).find(|entry| !self.state.speculation.includes(entry));
         let oldest = oldest.filter(|_| self.listing.is_none() && !runs_script);
-        let oldest = oldest.filter(|entry| self.state.log.age_of(entry, view.now) >= LAG_MAX);
+        let oldest = oldest.filter(|entry| self.state.log.age_of(entry, view.now) >= view.extended(LAG_MAX));
         let mut near = view.members.group().filter_map(|id| view.peers.report(id, view.now));
         oldest.is_some_and(|entry| {
             near.any(|report| entry.is_within(&report.applied) && report.applied.includes(&self.state.applied))

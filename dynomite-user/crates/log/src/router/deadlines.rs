@@ -69,7 +69,7 @@ impl Router {
                     let is_void = |(term, skips): (Term, u64)| {
                         replica.is_some_and(|one| one.store().skips() == skips && one.election().base().term > term)
                     };
-                    let is_lost = cx.peers.heard_at(to).is_none_or(|at| cx.now.since(at) >= LOST_AFTER);
+                    let is_lost = cx.peers.heard_at(to).is_none_or(|at| cx.now.since(at) >= cx.extended(LOST_AFTER));
                     self.has_waiting |= !cx.peers.is_reachable(to, cx.now);
                     if decided.is_some_and(is_void) {
                         self.repeat_void(number, cx);

@@ -203,6 +203,8 @@ pub(crate) enum Message {
     /// `FullReport` with `Report::is_unwatched`.
     UnwatchedReport(Box<Report>, Option<Box<History>>, Option<Fault>),
     ShardMerge(Box<MergeNotice>),
+    /// The sender has met a large value, which extends the time limits by so many milliseconds. See `patience`.
+    Patience(u32),
 }
 
 impl Message {
@@ -213,6 +215,7 @@ impl Message {
                 Version::SHARED_CALLS
             }
             Message::ShardMerge(_) => Version::SHARD_MERGES,
+            Message::Patience(_) => Version::PATIENCE,
             Message::FullReport(..) | Message::VoteAfter { .. } => Version::HISTORIES,
             Message::Call { route: Route::HomeAfter(_) | Route::Read { .. }, .. } => Version::HISTORIES,
             Message::QuietAppend(_) | Message::WantLogged(_) | Message::Logged(_) => Version::HISTORIES,
@@ -225,9 +228,9 @@ impl Message {
 
     /// Returns true if the message overtakes a link's backlog. The tokens of a shard precede all its messages, so they do, too.
     pub fn is_urgent(&self) -> bool {
-        use Message::{Appended, HandOver, Heartbeat, HeartbeatReply, RequestVote, Shard, Vote, VoteAfter};
+        use Message::{Appended, HandOver, Heartbeat, HeartbeatReply, Patience, RequestVote, Shard, Vote, VoteAfter};
         matches!(self, RequestVote { .. } | Vote { .. } | VoteAfter { .. } | HandOver { .. })
-            || matches!(self, Heartbeat { .. } | HeartbeatReply { .. } | Appended(_) | Shard(_))
+            || matches!(self, Heartbeat { .. } | HeartbeatReply { .. } | Appended(_) | Shard(_) | Patience(_))
     }
 
     /// Returns the form in which this version sends a report.

@@ -12,6 +12,7 @@ use crate::model::fault::{Fault, LASTING};
 use crate::model::position::NodeId;
 use crate::transport::message::{Fitness, ReplicaReport, Report};
 use crate::transport::outbox::Load;
+use crate::transport::patience::Patience;
 
 pub const REPORT_PERIOD: Duration = Duration::from_millis(100);
 /// A node counts as reachable for this long after its last message.
@@ -37,17 +38,18 @@ struct Peer {
 #[derive(Clone, Default)]
 pub struct Peers {
     peers: SortedMap<NodeId, Peer>,
-}
-
-fn is_recent(at: Option<Moment>, now: Moment) -> bool {
-    at.is_some_and(|at| now.since(at) < HEARD_FOR)
-}
-
-fn is_lasting(at: Option<Moment>, now: Moment) -> bool {
-    at.is_some_and(|at| now.since(at) < LASTING)
+    pub patience: Patience,
 }
 
 impl Peers {
+    fn is_recent(&self, at: Option<Moment>, now: Moment) -> bool {
+        at.is_some_and(|at| now.since(at) < HEARD_FOR + self.patience.extension(now))
+    }
+
+    fn is_lasting(&self, at: Option<Moment>, now: Moment) -> bool {
+        at.is_some_and(|at| now.since(at) < LASTING + self.patience.extension(now))
+    }
+
     pub fn link(&mut self, id: NodeId, now: Moment) {
         let peer = self.peers.get_or_default(id);
         (peer.linked_at, peer.is_deaf, peer.load, peer.piece_at) = (Some(now), false, Load::Free, None);
@@ -98,7 +100,7 @@ impl Peers {
 
     /// Returns true if the clients of a node use this replica.
     pub fn has_called(&self, id: NodeId, now: Moment) -> bool {
-        self.peers.get(&id).is_some_and(|peer| is_recent(peer.called_at, now))
+        self.peers.get(&id).is_some_and(|peer| self.is_recent(peer.called_at, now))
     }
 
     pub fn set_load(&mut self, id: NodeId, load: Load) {
@@ -113,19 +115,19 @@ impl Peers {
     /// Returns true if a question for this node, or its answer, may wait in a backlog.
     pub fn is_delayed(&self, to: NodeId, now: Moment) -> bool {
         let hop = self.next_hop(to, now).map(|hop| &self.peers[&hop]);
-        hop.is_some_and(|hop| hop.load != Load::Free || is_recent(hop.piece_at, now))
+        hop.is_some_and(|hop| hop.load != Load::Free || self.is_recent(hop.piece_at, now))
     }
 
     /// Returns true if a link has lately had a backlog for this node. A congested link loses packets, and so falls silent at times.
     pub fn has_had_backlog(&self, from: NodeId, now: Moment) -> bool {
-        self.peers.get(&from).is_some_and(|peer| peer.linked_at.is_some() && is_lasting(peer.piece_at, now))
+        self.peers.get(&from).is_some_and(|peer| peer.linked_at.is_some() && self.is_lasting(peer.piece_at, now))
     }
 
     /// Returns the last reports of the replicas that have a backlog for this node. Entries behind those reports may be in it.
     pub fn behind_backlog(&self, now: Moment) -> impl Iterator<Item = &ReplicaReport> {
         self.peers
             .values()
-            .filter(move |peer| is_recent(peer.piece_at, now))
+            .filter(move |peer| self.is_recent(peer.piece_at, now))
             .filter_map(|peer| peer.report.replica.as_ref())
     }
 
@@ -137,9 +139,10 @@ impl Peers {
 
     /// Returns the previous report, and whether both say the same about the replicas. `own` is this node.
     pub fn set_report(&mut self, id: NodeId, report: Report, own: NodeId, now: Moment) -> (Report, bool) {
-        let peer = self.peers.get_or_default(id);
         // The first reports on a link cross each other.
-        peer.is_deaf = report.members.contains(&own) && !report.hears.contains(&own) && !is_recent(peer.linked_at, now);
+        let is_new = self.peers.get(&id).is_some_and(|peer| self.is_recent(peer.linked_at, now));
+        let peer = self.peers.get_or_default(id);
+        peer.is_deaf = report.members.contains(&own) && !report.hears.contains(&own) && !is_new;
         let is_same = (peer.report.is_gone, &peer.report.members) == (report.is_gone, &report.members);
         peer.reported = Some(now);
         (std::mem::replace(&mut peer.report, report), is_same)
@@ -155,17 +158,20 @@ impl Peers {
     }
 
     pub fn has_recent_report(&self, id: NodeId, now: Moment) -> bool {
-        self.peers.get(&id).is_some_and(|peer| is_recent(peer.reported, now))
+        self.peers.get(&id).is_some_and(|peer| self.is_recent(peer.reported, now))
     }
 
     /// Returns the nodes that want this one's reports.
     pub fn asking(&self, now: Moment) -> impl Iterator<Item = NodeId> + '_ {
-        self.peers.iter().filter(move |(_, peer)| peer.report.asks && is_recent(peer.reported, now)).map(|(id, _)| *id)
+        self.peers
+            .iter()
+            .filter(move |(_, peer)| peer.report.asks && self.is_recent(peer.reported, now))
+            .map(|(id, _)| *id)
     }
 
     /// Returns the nodes that reachable replicas count as replicas.
     pub fn listed(&self, now: Moment) -> impl Iterator<Item = NodeId> + '_ {
-        let reachable = self.peers.values().filter(move |peer| is_recent(peer.heard, now));
+        let reachable = self.peers.values().filter(move |peer| self.is_recent(peer.heard, now));
         reachable.flat_map(|peer| peer.report.members.iter().copied())
     }
 
@@ -195,7 +201,7 @@ impl Peers {
     }
 
     pub fn hears_directly(&self, id: NodeId, now: Moment) -> bool {
-        self.peers.get(&id).is_some_and(|peer| peer.linked_at.is_some() && is_recent(peer.heard_directly, now))
+        self.peers.get(&id).is_some_and(|peer| peer.linked_at.is_some() && self.is_recent(peer.heard_directly, now))
     }
 
     /// Returns true if the node's last report says that it hears this one directly.
@@ -204,7 +210,7 @@ impl Peers {
     }
 
     pub fn is_reachable(&self, id: NodeId, now: Moment) -> bool {
-        self.peers.get(&id).is_some_and(|peer| is_recent(peer.heard, now))
+        self.peers.get(&id).is_some_and(|peer| self.is_recent(peer.heard, now))
     }
 
     pub fn heard_at(&self, id: NodeId) -> Option<Moment> {
@@ -213,12 +219,13 @@ impl Peers {
 
     /// Returns the node to whose link a message for `to` is written.
     pub fn next_hop(&self, to: NodeId, now: Moment) -> Option<NodeId> {
-        let direct = self.peers.get(&to).filter(|peer| peer.linked_at.is_some() && is_recent(peer.heard_directly, now));
+        let direct =
+            self.peers.get(&to).filter(|peer| peer.linked_at.is_some() && self.is_recent(peer.heard_directly, now));
         if direct.is_some_and(|peer| !peer.is_deaf) {
             return Some(to);
         }
         // A node without a replica reports only while its clients use the shard.
-        let is_current = |peer: &Peer| peer.report.replica.is_some() || is_recent(peer.reported, now);
+        let is_current = |peer: &Peer| peer.report.replica.is_some() || self.is_recent(peer.reported, now);
         let relays = |(id, peer): &(&NodeId, &Peer)| {
             peer.report.hears.contains(&to) && is_current(peer) && self.hears_directly(**id, now)
         };
@@ -230,7 +237,7 @@ impl Peers {
     pub fn fitness(&self, id: NodeId, now: Moment) -> Fitness {
         self.peers
             .get(&id)
-            .filter(|peer| is_recent(peer.heard, now))
+            .filter(|peer| self.is_recent(peer.heard, now))
             .map_or(Fitness::Unable, |peer| peer.report.fitness)
     }
 
@@ -256,7 +263,8 @@ impl Peers {
     /// Returns the last report of a node that probably runs. It outlasts a break of the link.
     pub fn lasting_report(&self, id: NodeId, now: Moment) -> Option<&Report> {
         let peer = self.peers.get(&id)?;
-        let is_current = is_lasting(peer.reported, now) || peer.reported.is_some() && is_recent(peer.heard, now);
+        let is_current =
+            self.is_lasting(peer.reported, now) || peer.reported.is_some() && self.is_recent(peer.heard, now);
         (is_current && (peer.refused_at < peer.reported || peer.heard.is_some())).then_some(&peer.report)
     }
 
@@ -266,7 +274,7 @@ impl Peers {
 
     /// Returns true if a node has reported to this process, and may now run behind a partition.
     pub fn is_silent(&self, id: NodeId, now: Moment) -> bool {
-        let may_run = |peer: &Peer| peer.reported.is_some() && !is_lasting(peer.refused_at, now);
+        let may_run = |peer: &Peer| peer.reported.is_some() && !self.is_lasting(peer.refused_at, now);
         self.peers.get(&id).is_some_and(may_run) && self.lasting_report(id, now).is_none()
     }
 

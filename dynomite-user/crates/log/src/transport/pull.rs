@@ -63,7 +63,7 @@ impl<Cursor> Pull<Cursor> {
             pending.heard_at = view.now;
         }
         let is_only_silent = is_congested && !view.peers.is_reachable(pending.peer, view.now);
-        if view.now.since(pending.heard_at) < timeout && (is_only_silent || can_reply(pending.peer)) {
+        if view.now.since(pending.heard_at) < view.extended(timeout) && (is_only_silent || can_reply(pending.peer)) {
             return false;
         }
         tracing::debug!("gives up a request to {}", view.ring.name(pending.peer));

@@ -85,6 +85,12 @@ pub struct View {
 }
 
 impl View {
+    /// Returns a time limit with the extension that large values have caused.
+    #[inline]
+    pub fn extended(&self, limit: Duration) -> Duration {
+        limit + self.peers.patience.extension(self.now)
+    }
+
     /// Returns true if the clock has become wrong or right, or has returned from the future.
     #[inline]
     pub fn set_time(&mut self, now: Moment, wall_micros: u64) -> bool {

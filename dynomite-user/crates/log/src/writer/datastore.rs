@@ -67,9 +67,10 @@ impl Writer {
     pub fn on_datastore(&mut self, inbox: &[u8]) -> usize {
         if inbox.len() > self.datastore.unused_bytes && Rule::Progress.holds() {
             for replica in self.shards.values_mut().filter_map(|shard| shard.replica.as_mut()) {
-                replica.on_datastore_heard(self.cx.now);
+                replica.on_datastore_heard(&self.cx);
             }
         }
+        self.on_value(inbox.len());
         let used = self.receive_replies(inbox);
         self.datastore.unused_bytes = inbox.len() - used;
         used

@@ -2,6 +2,7 @@
 //! A message names its shard by an id. The tokens of that id precede it once on each link.
 
 use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
 
 use dynomite_base::Moment;
 use dynomite_ring::TokenSet;
@@ -13,6 +14,7 @@ use crate::model::position::NodeId;
 use crate::model::version::Version;
 use crate::transport::message::{Ending, Envelope, InvalidMessage, Message};
 use crate::transport::outbox::Load;
+use crate::transport::patience;
 use crate::transport::peers::REPORT_PERIOD;
 
 #[derive(Default)]
@@ -127,6 +129,35 @@ impl Writer {
         }
     }
 
+    /// Returns a time limit of the caller with the extension that large values have caused.
+    pub fn extended(&self, limit: Duration) -> Duration {
+        self.cx.extended(limit)
+    }
+
+    /// A request, a reply or a message has at least this size. The other nodes hear of a large one before it is complete or
+    /// executed, and so before this writer falls silent.
+    #[inline]
+    pub(super) fn on_value(&mut self, bytes: usize) {
+        if let Some(extension) = patience::extension_for(bytes)
+            && self.extend_limits(extension)
+            && self.cx.version >= Version::PATIENCE
+        {
+            for id in self.links.ids().filter(|id| self.versions.understands(*id)) {
+                self.out.messages.push((id, self.cx.envelope(id, Message::Patience(extension.as_millis() as u32))));
+            }
+        }
+    }
+
+    /// Returns true if the limits have grown.
+    #[cold]
+    fn extend_limits(&mut self, extension: Duration) -> bool {
+        let raised = self.cx.peers.patience.raised_to(extension, self.cx.now).filter(|_| Rule::Progress.holds());
+        if let Some(patience) = raised {
+            self.set_all(|view| view.peers.patience = patience);
+        }
+        raised.is_some()
+    }
+
     /// The caller's `Outbox` for this node has another load.
     pub fn set_load(&mut self, id: NodeId, load: Load) {
         self.each(|shard| shard.cx.view.peers.set_load(id, load));
@@ -144,6 +175,7 @@ impl Writer {
         };
         let (mut bytes, mut used) = (std::mem::take(&mut link.pieces), 0);
         bytes.extend_from_slice(piece);
+        self.on_value(bytes.len());
         self.shards.values_mut().for_each(|shard| shard.cx.view.peers.hear_piece(through, shard.cx.view.now));
         while let Some((envelope, len)) = Envelope::decode(&bytes[used..])? {
             self.on_whole_message(through, envelope);
@@ -165,6 +197,7 @@ impl Writer {
             Message::Piece(_) => {}
             _ if !self.versions.understands(through) => {}
             Message::Accepted(micros) => self.on_accepted(micros),
+            Message::Patience(millis) => _ = self.extend_limits(Duration::from_millis(millis.into())),
             Message::ShardMerge(notice) => self.on_merge_notice(through, *notice),
             _ if envelope.to == self.cx.id => {
                 self.deliver(through, Envelope { message: envelope.message.received(), ..envelope });

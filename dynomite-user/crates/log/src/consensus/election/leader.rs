@@ -201,9 +201,9 @@ impl Election {
 
     /// The leader has asked no follower for so long, so that time is not their silence. After a whole lease they may have
     /// elected another leader.
-    pub fn on_stall(&mut self, gap: Duration) {
+    pub fn on_stall(&mut self, gap: Duration, view: &View) {
         if let Role::Leader(own) = &mut self.role
-            && gap < LEASE
+            && gap < view.extended(LEASE)
         {
             own.has_majority_at = own.has_majority_at + gap.saturating_sub(REPORT_PERIOD);
         }
@@ -339,7 +339,7 @@ impl Election {
         if round > own.confirmed_round {
             (own.confirmed_round, own.has_majority_at) = (round, cx.now);
         }
-        if cx.now.since(own.has_majority_at) > LEASE {
+        if cx.now.since(own.has_majority_at) > cx.extended(LEASE) {
             self.step_down("no majority has answered for a second");
         }
     }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dynomite_base::Moment;
 
 use super::SILENCE;
 use super::flight::Flight;
@@ -25,6 +24,7 @@ use crate::state::phase::Stage;
 use crate::storage::record::Record;
 use crate::transport::message::Message;
 use crate::transport::peers::REPORT_PERIOD;
+use crate::transport::view::View;
 
 impl Replica {
     /// Handles bytes from the datastore. Returns how many it has used.
@@ -96,15 +96,15 @@ impl Replica {
     }
 
     /// The datastore is not silent while it sends bytes, even if they answer the batch of another shard.
-    pub fn on_datastore_heard(&mut self, now: Moment) {
+    pub fn on_datastore_heard(&mut self, view: &View) {
         if let Some(flight) = self.session.flight_mut() {
-            flight.overdue_at = flight.overdue_at.max(now + SILENCE);
+            flight.overdue_at = flight.overdue_at.max(view.now + view.extended(SILENCE));
         }
     }
 
     /// The writer has not run for so long, so the datastore may have waited for the batch, or for room for its replies.
-    pub fn on_stall(&mut self, gap: Duration) {
-        self.state.election.on_stall(gap);
+    pub fn on_stall(&mut self, gap: Duration, view: &View) {
+        self.state.election.on_stall(gap, view);
         if let Some(flight) = self.session.flight_mut() {
             flight.overdue_at = flight.overdue_at + gap.saturating_sub(REPORT_PERIOD);
         }

@@ -91,7 +91,9 @@ impl Replica {
         let length = backlog.max(cx.bytes_max / FILES_PER_MEMORY)
             + self.repair.queue.saved_bytes()
             + self.state.log.reduced.all_bytes();
-        if self.files.bytes > length || self.files.is_outdated {
+        // A new file repeats the open decisions, so the leader first lets large ones be committed.
+        let awaits_commit = || self.state.election.led_term().is_some() && self.state.election.room() == 0;
+        if self.files.bytes > length && !awaits_commit() || self.files.is_outdated {
             self.begin_file(false, cx);
         }
         self.backlog.ask_for_pieces(&self.state.log, cx);
