@@ -87,6 +87,9 @@ fn costly_requests_depose_no_leader() {
         (8, 1, 1000, "LREM missing 0 a", ":0\r\n"),
         (8, 12, 16, "LRANGE missing 0 -1", "*0\r\n"),
         (20, 80, 1, "LRANGE missing 0 -1", "*0\r\n"),
+        // Together these take over three times the timeout.
+        (45, 250, 1, "LRANGE missing 0 -1", "*0\r\n"),
+        (45, 250, 1, "LREM missing 0 a", ":0\r\n"),
     ] {
         let slowness = Slowness { micros_per_command: 1000 * millis, nanos_per_byte: 0 };
         check(slowness, clients, &words(line).repeat(depth), &reply.repeat(depth));
@@ -227,6 +230,42 @@ fn survives_large_value() -> bool {
 #[test]
 fn a_leader_that_applies_a_large_value_does_not_lag() {
     assert_eq!(with_and_without(Rule::Progress, survives_large_value), [true, false]);
+}
+
+/// These nodes, counted from the leader, stall for two seconds over a value that the client of `origin` writes.
+/// Returns true if the write succeeds in the same term.
+fn survives_stall_over_value(origin: usize, stalled: &[usize]) -> bool {
+    let mut world = World::new(fastrand::Rng::with_seed(1), &[3]);
+    world.bytes_max = 256 << 20;
+    world.restart_all(|_| {});
+    world.run(4000);
+    let leader = world.leader().unwrap();
+    let (origin, term) = ((leader + origin) % 3, status(&world, leader).term);
+    connect(&mut world, origin, LIGHT);
+    world.nodes[leader].datastore_paused_until = world.now + 300;
+    world.send(origin, LIGHT, &request(["SET", "large", &"v".repeat(32 << 20)]));
+    world.run(250);
+    for step in stalled {
+        world.nodes[(leader + step) % 3].paused_until = world.now + 2000;
+    }
+    world.run(4000);
+    let survives = replies(&mut world, LIGHT) == "+OK\r\n" && status(&world, leader).term == term;
+    // The extension ends, so a silent leader is then replaced as soon as ever.
+    world.run(26_000);
+    let leader = world.leader().unwrap();
+    world.nodes[leader].paused_until = u64::MAX;
+    world.run(1500);
+    let follower = (leader + 1) % 3;
+    assert!(status(&world, follower).leader.is_some_and(|id| id != world.id(leader)));
+    survives
+}
+
+#[test]
+fn nodes_that_copy_a_large_value_cause_no_election() {
+    for (origin, stalled) in [(0, &[0][..]), (1, &[0]), (0, &[1, 2])] {
+        let results = with_and_without(Rule::Progress, || survives_stall_over_value(origin, stalled));
+        assert_eq!(results, [true, false], "{origin} {stalled:?}");
+    }
 }
 
 /// Stops the other nodes for so long in the middle of a pipeline. Returns the errors, and the milliseconds to the last reply.

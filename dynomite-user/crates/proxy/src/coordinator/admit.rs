@@ -3,6 +3,7 @@
 use dynomite_base::{Moment, Stat};
 use dynomite_protocol::{CommandFamily, Fault, Flags, Protocol, Request, Routing};
 
+use crate::coordinator::clients::turns::Turn;
 use crate::coordinator::clients::{ClientState, client_mut};
 use crate::coordinator::dispatch::logged;
 use crate::coordinator::dispatch::logged::deferred_messages::GroupState;
@@ -45,6 +46,7 @@ impl Coordinator {
             && state.reply_queue.is_open()
             && state.at_leader.is_empty()
             && state.begun.is_idle()
+            && !matches!(state.turn, Turn::Waiting(_) | Turn::Called | Turn::Refused)
             && state.logged.messages != GroupState::Closed
             && (database.is_first() || self.obstacle(client, database, |_| false).is_none());
         let is_observed = self.caches.is_used()

@@ -34,6 +34,7 @@ use clients::caching::ClientCaches;
 use clients::private::Private;
 use clients::reply_queue::BufferPool;
 use clients::request_info::Sampler;
+use clients::turns::Turns;
 use clients::{ClientState, client_mut};
 use dispatch::lanes::Lanes;
 use dispatch::led_items::LedItems;
@@ -116,6 +117,7 @@ pub struct Coordinator {
     monitors: Vec<ClientId>,
     sentinel: clients::sentinel::Listeners,
     lanes: Lanes,
+    turns: Turns,
     message_groups: Vec<MessageGroup>,
     /// Those of the topology, once a request of the log has needed them.
     shards: OnceCell<Shards>,
@@ -139,6 +141,7 @@ impl Coordinator {
             monitors: Vec::new(),
             sentinel: Default::default(),
             lanes: Lanes::default(),
+            turns: Turns::default(),
             message_groups: Vec::new(),
             shards: OnceCell::new(),
             logs_left: 0,
@@ -198,7 +201,18 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) -> Admission {
+        let queue = self.queue_of(client, request);
+        if let Some(queue) = queue
+            && let Some(admission) = self.await_turn(client, request, queue, now, effects)
+        {
+            return admission;
+        }
         let admission = self.take_request(client, request, now, effects);
+        if let Some(queue) = queue
+            && admission != Admission::RetryLater
+        {
+            self.begin_turn(client, queue);
+        }
         if self.control.clients.has_monitors() && admission != Admission::RetryLater {
             self.show_to_monitors(client, request, effects);
         }
@@ -381,6 +395,7 @@ impl Coordinator {
                 }
             }
         }
+        self.call_waiting_clients(now, effects);
     }
 
     /// Call this when the node's state has changed or the datastore is back.
@@ -399,7 +414,8 @@ impl Coordinator {
 
     pub fn wakes_at(&self) -> Option<Moment> {
         let (repairs, clocks) = (self.flight.repair_state.wakes_at(), self.clocks.wakes_at());
-        self.flight.tickets.next_deadline().into_iter().chain(repairs).chain(clocks).chain(self.paused_until).min()
+        let clients = self.paused_until.into_iter().chain(self.turns.wakes_at());
+        self.flight.tickets.next_deadline().into_iter().chain(repairs).chain(clocks).chain(clients).min()
     }
 
     #[inline]

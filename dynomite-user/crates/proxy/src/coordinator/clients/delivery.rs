@@ -42,6 +42,9 @@ impl Coordinator {
         if let Some(info) = client.reply_queue.info(position) {
             info.answered(requester, micros, &reply, &self.stats, &*effects);
         }
+        if client.turn.awaits(position) {
+            self.turns.on_reply(std::mem::take(&mut client.turn), now.since(started), reply.is_error, now);
+        }
         if client.requester != Requester::Client {
             self.stats.add(Stat::peer_forward_error, u64::from(reply.is_error));
         }

@@ -20,6 +20,7 @@ pub(crate) mod request_info;
 pub(crate) mod sentinel;
 pub(crate) mod series_replies;
 pub(crate) mod transactions;
+pub(crate) mod turns;
 mod window;
 pub(crate) mod withdrawn;
 
@@ -38,6 +39,7 @@ use dynomite_state::Activity;
 
 use crate::coordinator::clients::levels::Levels;
 use crate::coordinator::clients::reply_queue::ReplyQueue;
+use crate::coordinator::clients::turns::Turn;
 use crate::coordinator::dispatch::logged::LoggedClient;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::plain::leader::AtLeader;
@@ -85,6 +87,7 @@ pub(crate) struct ClientState {
     /// The replica to which the client has a connection of its own, and that replica's number for it.
     pub replica_id: Option<(PeerId, i64)>,
     pub phase: ClientPhase,
+    pub turn: Turn,
     /// In a cluster: the replica that watches keys for the client.
     pub watched_at: PeerId,
     /// One of these keys.
@@ -160,6 +163,7 @@ impl Coordinator {
             datastore_id: None,
             replica_id: None,
             phase: ClientPhase::Reading,
+            turn: Turn::None,
             watched_at: PeerId::SELF,
             watched: Token(0),
             at_leader: Vec::new(),
@@ -185,6 +189,7 @@ impl Coordinator {
         self.sentinel.forget(client);
         let Some(mut gone) = self.clients.get_mut(client.0 as usize).and_then(Option::take) else { return };
         self.caches.disconnect(gone.session.id());
+        self.turns.end(gone.turn, gone.since);
         if gone.requester == Requester::Client {
             self.control.clients.roster().remove(&gone.session.id());
             self.stats.add(Stat::client_dropped_requests, gone.reply_queue.len() as u64);

@@ -119,6 +119,12 @@ impl ReplyQueue {
         self.head + self.slots.len() as u64
     }
 
+    /// Returns the newest position, unless it has its reply.
+    pub(crate) fn last_unanswered(&self, client: ClientId) -> Option<ReplyPosition> {
+        let is_ready = matches!(self.slots.back()?.state, ReplyState::Ready(_));
+        (!is_ready).then(|| ReplyPosition { client, number: self.end() - 1 })
+    }
+
     /// Sends a message that is no reply, as soon as the replies before the position `end` are sent.
     pub(crate) fn push_behind(&mut self, end: u64, client: ClientId, message: Vec<u8>, effects: &mut impl Effects) {
         if self.head >= end.min(self.end()) {

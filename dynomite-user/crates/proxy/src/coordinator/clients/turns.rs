@@ -1,0 +1,220 @@
+//! Lets the clients of a worker take turns with their costly requests. A datastore executes what it has read, also after
+//! the request has timed out. So only as many clients go on as their replicas can answer soon, and the others are not read.
+//!
+//! A client has at most one turn, from a costly request to its reply. Its `Window` limits the requests behind that one.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use dynomite_base::{Moment, Stat};
+use dynomite_log::is_costly;
+use dynomite_protocol::{Fault, Kind, Request, Routing};
+use dynomite_ring::{ConsistencyLevel, snitch};
+
+use super::reply_queue::ReplyPosition;
+use super::{Requester, client_mut};
+use crate::coordinator::{Admission, ClientId, Coordinator, Effects};
+
+/// The time of a turn aims at this part of the time limit.
+const TIMEOUT_DIVISOR: u32 = 8;
+/// So many clients go on while the cost of their requests is unknown.
+const FIRST_TURNS: usize = 8;
+/// With fewer turns the datastore would be idle between two requests.
+const TURNS_MIN: usize = 2;
+/// A limit is at most so many times the turns that were measured.
+const GROWTH: usize = 8;
+/// A limit outlasts the replies to fewer clients for so long.
+const MEMORY: Duration = Duration::from_secs(1);
+
+/// The index of a queue. Each owner has queues of its own, for reads and writes at `dc_one` and at quorum levels. So a
+/// request never waits for replicas or for a majority that it does not need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct QueueId(usize);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Turn {
+    #[default]
+    None,
+    /// The client is in a queue since then, and is resumed with one of the next two states.
+    Waiting(Moment),
+    Called,
+    Refused,
+    /// `turns` was the number of running turns at its beginning, with this one.
+    Running {
+        queue: QueueId,
+        position: ReplyPosition,
+        turns: usize,
+    },
+}
+
+#[derive(Default)]
+struct Queue {
+    running: usize,
+    /// The time limit of the last request.
+    timeout: Duration,
+    limit: usize,
+    limited_at: Moment,
+    /// It may still have clients that have disconnected.
+    waiting: VecDeque<ClientId>,
+    /// A request has failed after a long time, so the replicas may be down.
+    has_failed: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Turns {
+    queues: Vec<Queue>,
+    /// A waiting client may be able to go on since then.
+    due_at: Option<Moment>,
+}
+
+impl Turn {
+    /// Returns true if the reply at this position ends the turn.
+    #[inline]
+    pub fn awaits(&self, reply: ReplyPosition) -> bool {
+        matches!(self, Turn::Running { position, .. } if *position == reply)
+    }
+}
+
+impl Queue {
+    fn room(&self) -> usize {
+        self.limit.saturating_sub(self.running)
+    }
+
+    /// Sets the limit by the time that one of so many turns has taken.
+    fn on_reply(&mut self, turns: usize, took: Duration, is_error: bool, now: Moment) {
+        let aim = self.timeout / TIMEOUT_DIVISOR;
+        let by_time = (turns as u128 * aim.as_micros() / took.as_micros().max(1)) as usize;
+        let limit = by_time.clamp(TURNS_MIN, FIRST_TURNS.max(GROWTH * turns));
+        if limit >= self.limit || took > aim || now.since(self.limited_at) >= MEMORY {
+            (self.limit, self.limited_at) = (limit, now);
+        }
+        self.has_failed |= is_error && took > self.timeout / 3 && !self.waiting.is_empty();
+    }
+}
+
+impl Turns {
+    pub fn wakes_at(&self) -> Option<Moment> {
+        self.due_at
+    }
+
+    fn queue(&mut self, QueueId(index): QueueId) -> &mut Queue {
+        if self.queues.len() <= index {
+            self.queues.resize_with(index + 1, || Queue { limit: FIRST_TURNS, ..Queue::default() });
+        }
+        &mut self.queues[index]
+    }
+
+    /// Ends a client's turn if it has one. `now` may be any earlier time.
+    pub fn end(&mut self, turn: Turn, now: Moment) {
+        let Turn::Running { queue, .. } = turn else { return };
+        let queue = self.queue(queue);
+        queue.running -= 1;
+        if !queue.waiting.is_empty() {
+            self.due_at = Some(now);
+        }
+    }
+
+    /// Ends a turn whose request is answered after this time.
+    pub fn on_reply(&mut self, turn: Turn, took: Duration, is_error: bool, now: Moment) {
+        if let Turn::Running { queue, turns, .. } = turn {
+            self.queue(queue).on_reply(turns, took, is_error, now);
+        }
+        self.end(turn, now);
+    }
+}
+
+impl Coordinator {
+    /// Returns the queue in which a request needs a turn.
+    #[inline]
+    pub(crate) fn queue_of(&self, client: ClientId, request: &Request<'_>) -> Option<QueueId> {
+        if !is_costly(request) || !matches!(request.command.routing, Routing::Normal) {
+            return None;
+        }
+        let state = self.clients.get(client.0 as usize)?.as_ref()?;
+        if state.requester != Requester::Client || !state.begun.is_idle() || matches!(state.turn, Turn::Running { .. })
+        {
+            return None;
+        }
+        let level = state.levels.of(request);
+        // The time of such a request is mostly the distance to the other datacenters.
+        if level == ConsistencyLevel::DcEachSafeQuorum && self.topology.datacenters().len() > 1 {
+            return None;
+        }
+        let owner = request.key.and_then(|key| snitch::near(&self.topology, self.token(key)).next());
+        let class = 2 * usize::from(level == ConsistencyLevel::DcOne) + usize::from(request.command.kind == Kind::Read);
+        Some(QueueId(4 * owner.map_or(0, |owner| owner.0 as usize) + class))
+    }
+
+    /// Returns `None` if the request may go on.
+    pub(crate) fn await_turn(
+        &mut self,
+        client: ClientId,
+        request: &Request<'_>,
+        queue: QueueId,
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> Option<Admission> {
+        let (state, queue) = (client_mut(&mut self.clients, client)?, self.turns.queue(queue));
+        match state.turn {
+            Turn::None if queue.room() == 0 || !queue.waiting.is_empty() => {
+                state.turn = Turn::Waiting(now);
+                queue.waiting.push_back(client);
+                Some(Admission::RetryLater)
+            }
+            Turn::Waiting(_) => Some(Admission::RetryLater),
+            Turn::Refused => {
+                state.turn = Turn::None;
+                state.reply_queue.next.set(request, effects.trace());
+                self.stats.bump(Stat::client_shed);
+                Some(self.refuse(client, request, Fault::Busy.text(), effects))
+            }
+            Turn::None | Turn::Called | Turn::Running { .. } => None,
+        }
+    }
+
+    /// Begins the turn of a client whose request was accepted, unless that is answered already.
+    pub(crate) fn begin_turn(&mut self, client: ClientId, queue: QueueId) {
+        let timeout = self.datastore_timeout();
+        let Some(state) = client_mut(&mut self.clients, client) else { return };
+        state.turn = match state.reply_queue.last_unanswered(client) {
+            Some(position) => {
+                let own = self.turns.queue(queue);
+                own.timeout = timeout;
+                own.running += 1;
+                Turn::Running { queue, position, turns: own.running }
+            }
+            None => Turn::None,
+        };
+    }
+
+    /// Resumes the waiting clients for which there is room. A called client holds no room, because it may not be read soon.
+    pub(crate) fn call_waiting_clients(&mut self, now: Moment, effects: &mut impl Effects) {
+        if self.turns.due_at.take().is_none() {
+            return;
+        }
+        for queue in &mut self.turns.queues {
+            let (mut room, has_failed) = (queue.room(), std::mem::take(&mut queue.has_failed));
+            while let Some(&client) = queue.waiting.front() {
+                if let Some(state) = client_mut(&mut self.clients, client)
+                    && let Turn::Waiting(since) = state.turn
+                {
+                    // In an outage each turn would take the whole time limit.
+                    if has_failed && now.since(since) >= queue.timeout / 2 {
+                        state.turn = Turn::Refused;
+                    } else if room > 0 {
+                        state.turn = Turn::Called;
+                        room -= 1;
+                        self.turns.due_at = Some(now);
+                    } else {
+                        break;
+                    }
+                    effects.resume(client);
+                }
+                queue.waiting.pop_front();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,84 @@
+use std::ops::Range;
+
+use super::*;
+use crate::coordinator::testing::{Dialogue, ask_in};
+
+/// The `timeout` of a `Dialogue` is one second.
+fn node(topology: &str) -> Dialogue {
+    let mut node = Dialogue::new(topology, ConsistencyLevel::DcOne);
+    for client in 1..100 {
+        node.coordinator.connect(ClientId(client), Requester::Client, Moment(0));
+    }
+    node
+}
+
+/// Lets each client send the request. Returns how many requests are accepted.
+fn send(node: &mut Dialogue, clients: impl IntoIterator<Item = u32>, line: &str) -> usize {
+    let (mut accepted, now) = (0, node.now);
+    for client in clients {
+        let recorder = std::mem::take(&mut node.recorder);
+        node.recorder = ask_in(&mut node.coordinator, recorder, line, |coordinator, request, recorder| {
+            let admission = coordinator.on_request(ClientId(client), request, now, recorder);
+            accepted += usize::from(admission == Admission::Accepted);
+        });
+    }
+    accepted
+}
+
+/// Answers these requests at this time. Returns the clients that are resumed.
+fn answer(node: &mut Dialogue, legs: Range<usize>, millis: u64) -> Vec<u32> {
+    node.at(millis);
+    for leg in legs {
+        node.answer(leg, "*0");
+    }
+    node.at(millis);
+    std::mem::take(&mut node.recorder.resumed)
+}
+
+#[test]
+fn the_number_of_turns_follows_their_time_and_clients_keep_their_order() {
+    for (millis, turns) in [(1, 64), (50, 20), (250, 4), (990, 2)] {
+        let mut node = node("a/r1:0");
+        assert_eq!(send(&mut node, 0..100, "smembers k"), 8);
+        assert_eq!(answer(&mut node, 0..8, millis), (8..8 + turns).collect::<Vec<u32>>());
+        assert_eq!(send(&mut node, 0..8, "smembers k"), 0);
+        assert_eq!(send(&mut node, 8..8 + turns, "smembers k"), turns as usize);
+    }
+}
+
+#[test]
+fn other_requests_pass_the_waiting_clients() {
+    let mut node = node("a/r1:2147483648 a/r1:4294967295");
+    let owner = |key: &String| snitch::near(node.coordinator.topology(), node.coordinator.token(key.as_bytes())).next();
+    let other = (0..).map(|number| format!("{number}k")).find(|key| owner(key) != owner(&"k".to_owned())).unwrap();
+    assert_eq!(send(&mut node, 0..20, "smembers k"), 8);
+    for (client, line) in (20..).zip(["get k", "ping", "lrem k 0 a", &format!("smembers {other}")]) {
+        assert_eq!(send(&mut node, [client], line), 1, "{line}");
+    }
+    assert_eq!(send(&mut node, [0], "smembers k"), 1, "the pipeline of a client that has its turn");
+}
+
+#[test]
+fn a_client_that_disconnects_or_is_not_read_holds_up_no_other_one() {
+    let mut node = node("a/r1:0");
+    send(&mut node, 0..11, "smembers k");
+    for client in [8, 0] {
+        node.coordinator.disconnect(ClientId(client));
+    }
+    node.at(1);
+    assert_eq!(node.recorder.resumed, [9]);
+    node.at(1);
+    assert_eq!(node.recorder.resumed, [9, 10]);
+    node.at(1);
+    assert_eq!(node.coordinator.turns.wakes_at(), None);
+}
+
+#[test]
+fn an_outage_fails_the_waiting_clients_without_executing_their_requests() {
+    let mut node = node("a/r1:0");
+    send(&mut node, 0..100, "smembers k");
+    node.at(1000);
+    assert_eq!(node.recorder.resumed, (8..100).collect::<Vec<u32>>());
+    assert_eq!(send(&mut node, 8..100, "smembers k"), 92);
+    assert_eq!(node.recorder.said, vec![format!("=-ERR {}", Fault::Busy.text()); 92]);
+}
