@@ -36,7 +36,7 @@ fn behind_failed_disk() -> (World, String) {
     (world, "k".to_owned())
 }
 
-/// Node 1 has acknowledged a write for its neighbour, node 0, while it was cut off from the other racks. Then it has died.
+/// Node 1 has acknowledged a write for node 0 while their rack was cut off, and then it has died.
 fn behind_dead_owner() -> (World, String) {
     let mut world = start(&[&[0, HALF], &[0], &[0]]);
     let tokens = world.owned_tokens(1).unwrap();

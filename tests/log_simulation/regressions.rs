@@ -28,6 +28,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 720_006_039, &[], &[]),
     // A witness begins its own rebuild while it is asked for a sample.
     (STABLE + 720_006_495, &[], &[]),
+    // A node's disk fails while only that node has the writes of a client.
+    (STABLE + 720_006_287, &[], &[]),
     // A request for keys comes through a relay, after its repetition on the direct link.
     (STABLE + 720_007_086, &[], &[]),
     // After a long outage the first replica of a datacenter lacks a key, while the others wait for it.

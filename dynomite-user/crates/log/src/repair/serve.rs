@@ -68,7 +68,7 @@ impl Server {
         self.0.is_empty()
     }
 
-    /// The peer's other requests stay. One that it has given up may come through a relay, after the one that it waits for.
+    /// The peer's other requests stay. One that it has given up may come through a relay, after the current one.
     pub fn add(&mut self, peer: NodeId, message: Message, since: Moment) {
         self.expire(since);
         self.0.push_back(Waiting { peer, message, since, given_bytes: 0 });

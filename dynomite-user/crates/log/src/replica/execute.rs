@@ -34,7 +34,7 @@ use crate::storage::log::Log;
 /// A batch takes no further call beyond these sizes.
 const COMMANDS_MAX: usize = 4096;
 const BYTES_MAX: usize = 8 << 20;
-/// A shared call waits so long for the copy of a key, or for an entry. Then only the client that needs it goes on waiting.
+/// A shared call waits so long for a key's copy or for an entry. Then only the client that needs it goes on waiting.
 const SHARED_WAIT_MAX: Duration = Duration::from_millis(10);
 
 /// Turns calls into commands, and their replies into effects.

@@ -146,7 +146,7 @@ impl Lanes {
         self.open.is_some() || !self.due.is_empty() || !self.others.is_empty()
     }
 
-    /// Returns what the writer must get now. `complete` gets each run with its call, when the run's predecessor is answered.
+    /// Returns what the writer must get now. `complete` gets each run together with its call.
     pub fn take_submissions(
         &mut self,
         worker: u32,

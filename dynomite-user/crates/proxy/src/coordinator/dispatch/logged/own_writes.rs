@@ -1,4 +1,4 @@
-//! A client's requests at quorum levels follow its writes at `dc_one`, even if only a replica that has failed has those.
+//! A client's requests at quorum levels follow its writes at `dc_one`, even if only a failed replica has those.
 //!
 //! The leader waits for these writes. They may be lost for good, so a client that has waited in vain is closed.
 
