@@ -34,6 +34,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 720_007_086, &[], &[]),
     // After a long outage the first replica of a datacenter lacks a key, while the others wait for it.
     (STABLE + 720_007_790, &[], &[]),
+    // A replica that has skipped a key's deletion offers its value to one that has the deletion.
+    (STABLE + 720_000_636, &[], &[]),
     (STABLE + FIRST_WITH_CHANGES + 9, &[JoinEverywhere, DiskLost, Kill, Isolate, Start], &[Branch::UnknownHolder]),
     (STABLE + 1, &[Kill, Stop, Start, Start, Isolate, LostConnection], &[Branch::SilentSource]),
     (STABLE + 15, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),

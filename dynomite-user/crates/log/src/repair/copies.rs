@@ -20,7 +20,7 @@ use crate::model::effect::{ABSENT, Effect, integer};
 use crate::model::position::{NodeId, Vector};
 use crate::model::trouble::Trouble;
 use crate::state::ReplicaState;
-use crate::transport::message::{Content, Image};
+use crate::transport::message::{Content, Image, ReplicaReport};
 use crate::transport::view::View;
 
 /// A replica with a worse value lets the others keep theirs first, for so long.
@@ -63,6 +63,7 @@ fn remote(image: &Image, state: &ReplicaState) -> Remote {
         trouble: image.trouble,
         presence: presence((image.dump.as_deref(), image.deadline), Absence::elsewhere(state)),
         has_late_extension: image.extended_to != 0,
+        may_lack_overwrite: false,
         ends_with: Some(image.ends_with),
     }
 }
@@ -128,9 +129,14 @@ impl Repair {
         self.drop_outdated(&mut images, &taken);
         let extended_since = self.extended_since(state, &taken, &images);
         let mut accepted = Vec::new();
+        // A reply does not name the stale keys, and the last report may be from before the sender's skip.
+        let has_merged =
+            |report: &ReplicaReport| !report.history.has_stale_keys && report.logged.includes(state.log.floor());
+        let may_have_skipped = !view.peers.last_report(from).is_some_and(has_merged);
         for image in images {
+            let may_lack_overwrite = may_have_skipped && self.has_reduced_overwrite(state, &image.key);
             let ends_with = taken.includes(state.log.floor()).then_some(image.ends_with);
-            let offer = Evidence::Offer(Remote { ends_with, ..remote(&image, state) });
+            let offer = Evidence::Offer(Remote { ends_with, may_lack_overwrite, ..remote(&image, state) });
             match self.resolve(state, &image.key, offer, view) {
                 Resolution::TakeRemote => accepted.push(image),
                 Resolution::GiveWay { loses_writes } => {
@@ -153,6 +159,12 @@ impl Repair {
             }
         }
         self.fetcher.hold(accepted, taken, view.now);
+    }
+
+    /// Returns true if the local value has an overwrite or a deletion whose entry has left the memory.
+    fn has_reduced_overwrite(&self, state: &ReplicaState, key: &[u8]) -> bool {
+        let is_overwritten = state.log.reduced.get(key).is_some_and(|written| written.overwritten.0 > 0);
+        is_overwritten && self.queue.stale().get(key).is_none()
     }
 
     /// Returns the keys of these images that wait for the value after an extension which the sender did not have yet.

@@ -48,6 +48,8 @@ pub struct Remote {
     pub presence: Presence,
     /// The key may have expired there before an extension arrived.
     pub has_late_extension: bool,
+    /// The sender may have skipped an overwrite or a deletion that the local value has.
+    pub may_lack_overwrite: bool,
     /// `None`: the value lacks entries that this log has dropped, so its stamp cannot be compared.
     pub ends_with: Option<u64>,
 }
@@ -161,11 +163,11 @@ fn resolve_offer(local: &Local, remote: Remote) -> Resolution {
         None => Ordering::Equal,
     };
     // A value that has got an extension in time is better than one that has expired before it. So is any value that ends
-    // by itself, if this replica has none.
+    // by itself, if this replica has none and no deletion explains that.
     let is_in_time = local.extension.is_some() && !remote.has_late_extension;
     let has_survived = match remote.presence {
         Presence::Missing(_) => false,
-        Presence::Expiring => is_in_time || local.facts.contains(Facts::MISSING),
+        Presence::Expiring => is_in_time || local.facts.contains(Facts::MISSING) && !remote.may_lack_overwrite,
         Presence::Lasting => is_in_time,
     };
     match order {

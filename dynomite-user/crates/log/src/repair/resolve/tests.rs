@@ -49,7 +49,13 @@ fn locals() -> Vec<Local> {
 
 fn remotes() -> Vec<Remote> {
     use Trouble::{Differs, Lacks, Tainted, Unchecked};
-    let first = Remote { trouble: None, presence: Presence::Lasting, has_late_extension: false, ends_with: None };
+    let first = Remote {
+        trouble: None,
+        presence: Presence::Lasting,
+        has_late_extension: false,
+        may_lack_overwrite: false,
+        ends_with: None,
+    };
     let troubles = [None, Some(Differs), Some(Unchecked), Some(Lacks), Some(Tainted)];
     let all = vary(vec![first], &troubles, |one, trouble| Remote { trouble, ..one });
     let all = vary(all, &PRESENCES[..4], |one, presence| Remote { presence, ..one });
@@ -75,6 +81,7 @@ fn two_replicas_never_both_give_way() {
         trouble: local.causes.trouble(),
         presence: *presence,
         has_late_extension: local.extension.is_some(),
+        may_lack_overwrite: false,
         ends_with: Some(local.ends_with),
     };
     for (at, one) in replicas.iter().enumerate() {
@@ -97,6 +104,14 @@ fn a_worse_value_never_replaces_a_better_one_and_a_tainted_one_replaces_none() {
             }
         }
     }
+}
+
+#[test]
+fn a_value_that_may_lack_a_deletion_does_not_bring_its_key_back() {
+    let local = Local { causes: Causes::default().with(Cause::Remote), facts: Facts::MISSING, ..senders()[0] };
+    let remote = Remote { trouble: Some(Trouble::Lacks), presence: Presence::Expiring, ..remotes()[0] };
+    assert!(takes(&local, remote));
+    assert!(!takes(&local, Remote { may_lack_overwrite: true, ..remote }));
 }
 
 #[test]
