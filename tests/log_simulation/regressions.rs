@@ -18,11 +18,11 @@ const STABLE: u64 = WIDE | STABLE_FAULTS;
 const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (WIDE + 1, &[], &[Branch::GapWhileWhole]),
     (WIDE + 97, &[], &[Branch::ReplyBeforeGoodbye]),
-    (WIDE + 1633, &[], &[Branch::EqualDirtyValue]),
+    (STABLE + 720_003_805, &[], &[Branch::EqualDirtyValue]),
     (WIDE + 2715, &[], &[Branch::EvictedBeforeImage, Branch::BatchWithoutCommand]),
     (WIDE + 9021, &[], &[Branch::InheritedDeadline]),
     (WIDE + 9917, &[], &[Branch::ExtensionAfterReply]),
-    (STABLE + 3_001_081, &[], &[Branch::RebuildingForerunner]),
+    (STABLE + 720_000_931, &[], &[Branch::RebuildingForerunner]),
     (STABLE + 720_006_003, &[], &[Branch::LateEffectAfterSkip]),
     // An evicting datastore is flushed before its first keys are counted.
     (STABLE + 720_006_039, &[], &[]),
