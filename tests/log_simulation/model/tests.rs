@@ -159,6 +159,17 @@ fn an_update_never_creates_a_key_again_after_the_deadline_that_it_has_found() {
 }
 
 #[test]
+fn an_increment_of_a_field_may_end_with_the_life_that_it_has_found_although_the_next_one_has_begun() {
+    let lines = [
+        "11 quorum 0 5 HSET b 65536 -> 1",
+        "1 quorum 50 55 PEXPIRE 10 -> 1",
+        "1 quorum 100 105 HINCRBY a 8 -> 8",
+        "11 quorum 200 205 HINCRBY a 32 -> 32",
+    ];
+    check(Conflicts, &lines, &["Hash a 8", "Hash a 40"], &["", "Hash a 32"]);
+}
+
+#[test]
 fn a_key_that_is_created_again_during_an_extension_keeps_its_content() {
     let lines =
         ["1 quorum 0 5 SADD a; PEXPIRE 100 -> 1; 1", "1 quorum 90 95 PERSIST -> 1", "11 one 110 115 SADD b -> 1"];

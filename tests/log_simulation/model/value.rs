@@ -128,6 +128,7 @@ impl Change {
     pub fn is_ordered_with(&self, other: &Change) -> bool {
         match (self, other) {
             (Change::Overwrite(..), _) | (_, Change::Overwrite(..)) => true,
+            (Change::Update(_, Update::Add(..)), Change::Update(_, Update::Add(..))) => false,
             _ => self.element().is_some() && self.element() == other.element(),
         }
     }
