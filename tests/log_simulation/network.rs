@@ -2,6 +2,7 @@
 //! With a bandwidth, the messages wait in the `Outbox` of their sender, and their bytes arrive a few at a time.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use dynomite_log::Chain;
 use dynomite_log::NodeId;
@@ -11,8 +12,7 @@ use dynomite_log::outbox::Outbox;
 use crate::ring::index_of;
 use crate::world::World;
 
-/// All times are milliseconds.
-const LINK_SILENCE: u64 = 2000;
+const LINK_SILENCE: Duration = Duration::from_secs(2);
 /// The daemon closes a link with more unsent bytes.
 const UNSENT_MAX: usize = 640 << 20;
 
@@ -126,7 +126,8 @@ impl World {
             if expected.as_ref().is_some_and(|expected| !expected.contains(&end.peer)) {
                 end.heard = now;
             }
-            if end.is_ended && !is_cut && end.queue.is_empty() || expected.is_some() && now - end.heard > LINK_SILENCE {
+            let is_silent = || Duration::from_millis(now - end.heard) > writer.extended(LINK_SILENCE);
+            if end.is_ended && !is_cut && end.queue.is_empty() || expected.is_some() && is_silent() {
                 writer.on_link_lost(end.peer);
                 lost.push(*peer);
             }

@@ -87,9 +87,10 @@ fn costly_requests_depose_no_leader() {
         (8, 1, 1000, "LREM missing 0 a", ":0\r\n"),
         (8, 12, 16, "LRANGE missing 0 -1", "*0\r\n"),
         (20, 80, 1, "LRANGE missing 0 -1", "*0\r\n"),
-        // Together these take over three times the timeout.
-        (45, 250, 1, "LRANGE missing 0 -1", "*0\r\n"),
-        (45, 250, 1, "LREM missing 0 a", ":0\r\n"),
+        // Together these take longer than the timeout.
+        (15, 600, 1, "LRANGE missing 0 -1", "*0\r\n"),
+        (15, 600, 1, "LREM missing 0 a", ":0\r\n"),
+        (45, 100, 1, "LREM missing 0 a", ":0\r\n"),
     ] {
         let slowness = Slowness { micros_per_command: 1000 * millis, nanos_per_byte: 0 };
         check(slowness, clients, &words(line).repeat(depth), &reply.repeat(depth));
@@ -258,6 +259,27 @@ fn survives_stall_over_value(origin: usize, stalled: &[usize]) -> bool {
     let follower = (leader + 1) % 3;
     assert!(status(&world, follower).leader.is_some_and(|id| id != world.id(leader)));
     survives
+}
+
+#[test]
+fn large_values_in_a_queue_may_take_longer_than_the_timeout() {
+    let mut world = World::new(fastrand::Rng::with_seed(1), &[3]);
+    world.bytes_max = 256 << 20;
+    world.restart_all(|_| {});
+    world.run(4000);
+    let leader = world.leader().unwrap();
+    world.nodes[leader].slowness.nanos_per_byte = 80;
+    let clients = LIGHT..LIGHT + 3;
+    for client in clients.clone() {
+        connect(&mut world, client % 3, client);
+    }
+    for client in clients.clone() {
+        world.send(client % 3, client, &request(["SET", "large", &"v".repeat(20 << 20)]));
+    }
+    world.run(TIMEOUT_MILLIS);
+    assert!(world.replies.len() < 3);
+    world.run(TIMEOUT_MILLIS);
+    assert_eq!(clients.map(|client| replies(&mut world, client)).collect::<String>(), "+OK\r\n".repeat(3));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Starts and stops the worker threads, and derives their settings from the configuration.
 
+/// The replies to a window may be unexpectedly long, and other clients wait while the log passes them on.
+const WINDOW_MAX: usize = 256;
 /// A transaction travels between nodes as one request, so it has the default limit of a request.
 const TRANSACTION_BYTES_MAX: usize = 512 << 20;
 
@@ -407,7 +409,7 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
             timeout: config.timeout,
             outstanding_max: config.max_msgs.div_ceil(workers),
             // Unexpected values of 1 MiB then take a tenth of the budget.
-            window_max: (config.memory_budget() / 10) >> 20,
+            window_max: ((config.memory_budget() / 10) >> 20).min(WINDOW_MAX),
             transaction_bytes_max: (config.memory_budget() / 8).max(request_bytes_max).min(TRANSACTION_BYTES_MAX),
             compares_clocks: config.protocol == Protocol::Resp,
             read_levels: (!config.read_levels.is_empty()).then(|| config.read_levels.clone().into()),

@@ -142,7 +142,7 @@ impl Executor {
             Some(Failure::NoDatabase)
         } else if !cx.calls.may_repeat(&job.call, cx.now) {
             Some(Failure::Unconfirmed)
-        } else if self.batch_limit.is_too_late(cx.now.since(job.since), job.deadline.since(cx.now)) {
+        } else if self.batch_limit.is_too_late(cx.now.since(job.since), cx.time_until(job.deadline)) {
             Some(job.late_failure(log, cx))
         } else if job.call.may_be_unshared() && self.must_unshare(log, queue, job, cx) {
             Some(Failure::Unshared)

@@ -21,7 +21,7 @@ impl Router {
     pub(super) fn retry(&mut self, replica: Option<&Replica>, cx: &mut Context) {
         let own = replica.map_or(Fitness::Unable, |replica| replica.fitness(cx));
         // Jobs in the queue have not been executed, and another replica may be better now.
-        let is_stale = |job: &Job| own == Fitness::Unable || job.deadline <= cx.now;
+        let is_stale = |job: &Job| own == Fitness::Unable || cx.is_past(job.deadline);
         let (stale, jobs) = self.jobs.drain(..).partition(is_stale);
         self.jobs = jobs;
         for job in Vec::from(stale) {
@@ -43,7 +43,7 @@ impl Router {
         for number in numbers.iter().copied() {
             let Some(task) = self.tasks.get(&number) else { continue };
             let (is_late, until) =
-                (task.deadline <= cx.now, task.blocking.as_ref().and_then(|blocking| blocking.until));
+                (cx.is_past(task.deadline), task.blocking.as_ref().and_then(|blocking| blocking.until));
             let end = task.blocking.as_ref().and_then(|blocking| blocking.end(cx.now));
             let gives_up = match task.blocking {
                 Some(_) => until.is_some_and(|until| until + Duration::from_millis(task.call.timeout.into()) <= cx.now),

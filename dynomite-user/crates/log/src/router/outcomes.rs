@@ -37,7 +37,7 @@ impl Router {
         let task = self.tasks.remove(&number)?;
         if let State::Sent { id, .. } = task.state {
             self.sent.remove(&id);
-            observe(&task, if task.deadline <= cx.now { CallEnd::Timeout } else { CallEnd::Error }, cx);
+            observe(&task, if cx.is_past(task.deadline) { CallEnd::Timeout } else { CallEnd::Error }, cx);
         }
         if task.call.wait.is_none() {
             let (requests, times) = (task.call.requests.max(1), task.stopwatch.read(cx.lap()));

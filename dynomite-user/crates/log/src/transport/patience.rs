@@ -15,6 +15,8 @@ const EXTENSION_MAX: Duration = Duration::from_secs(40);
 const FADING: u32 = 16;
 /// An extension grows in such steps, because each step costs a message on every link.
 const STEP: Duration = Duration::from_millis(100);
+/// A call gets the extension so many times, because its value passes a link, a datastore, a file and another link.
+pub const STEPS_OF_A_CALL: u32 = 4;
 
 /// Returns the time that a busy host may need for so many bytes.
 pub fn time_for(bytes: usize) -> Duration {

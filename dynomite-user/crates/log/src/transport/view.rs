@@ -18,6 +18,7 @@ use crate::model::settings::Settings;
 use crate::model::version::Version;
 use crate::transport::message::{Content, ReplicaReport};
 use crate::transport::outbox::Load;
+use crate::transport::patience::STEPS_OF_A_CALL;
 use crate::transport::peers::Peers;
 
 /// See `View::lead_rank`.
@@ -85,6 +86,18 @@ pub struct View {
 }
 
 impl View {
+    /// Returns the time until a call's deadline. Large values postpone that deadline, also for a call in progress.
+    #[inline]
+    pub fn time_until(&self, deadline: Moment) -> Duration {
+        (deadline + self.peers.patience.extension(self.now) * STEPS_OF_A_CALL).since(self.now)
+    }
+
+    /// Returns true if a call's time is over.
+    #[inline]
+    pub fn is_past(&self, deadline: Moment) -> bool {
+        self.time_until(deadline).is_zero()
+    }
+
     /// Returns a time limit with the extension that large values have caused.
     #[inline]
     pub fn extended(&self, limit: Duration) -> Duration {

@@ -4,7 +4,6 @@
 //! the log began. Otherwise `scatter` makes one call for each shard.
 
 use std::collections::{BTreeMap, HashMap};
-use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
@@ -96,12 +95,8 @@ impl Writer {
             Submission::Call(caller, Call { census: Some(census), wait: Some(wait), .. }, _) => {
                 self.begin_census(caller, *census, wait);
             }
-            Submission::Call(caller, mut call, tokens) => {
+            Submission::Call(caller, call, tokens) => {
                 self.on_value(call.frames.len());
-                // A call without time has expired in its worker.
-                if call.timeout > 0 {
-                    call.timeout = self.extended(Duration::from_millis(call.timeout.into())).as_millis() as u32;
-                }
                 self.route(caller, call, &tokens);
             }
             Submission::Unblock { caller, client, with_error } => {

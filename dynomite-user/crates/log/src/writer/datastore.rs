@@ -38,6 +38,8 @@ pub struct Datastore {
     answered: u64,
     /// The bytes of an incomplete reply, which the caller passes again.
     unused_bytes: usize,
+    /// The bytes before those, as far as they answer the same batch.
+    used_bytes: usize,
 }
 
 impl Datastore {
@@ -70,8 +72,11 @@ impl Writer {
                 replica.on_datastore_heard(&self.cx);
             }
         }
-        self.on_value(inbox.len());
+        self.on_value(self.datastore.used_bytes + inbox.len());
+        let answered = self.datastore.answered;
         let used = self.receive_replies(inbox);
+        self.datastore.used_bytes =
+            if self.datastore.answered == answered { self.datastore.used_bytes + used } else { 0 };
         self.datastore.unused_bytes = inbox.len() - used;
         used
     }

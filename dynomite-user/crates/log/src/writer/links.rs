@@ -14,7 +14,7 @@ use crate::model::position::NodeId;
 use crate::model::version::Version;
 use crate::transport::message::{Ending, Envelope, InvalidMessage, Message};
 use crate::transport::outbox::Load;
-use crate::transport::patience;
+use crate::transport::patience::{self, Patience};
 use crate::transport::peers::REPORT_PERIOD;
 
 #[derive(Default)]
@@ -41,6 +41,8 @@ pub struct Links {
     shards: HashMap<u64, TokenSet>,
     /// Messages for a part of a shard that cannot be divided yet, each with its link.
     deferred: Vec<(NodeId, Envelope)>,
+    /// The patience for the values that this writer has met itself. It does not pass on what others announce.
+    announced: Patience,
 }
 
 impl Links {
@@ -139,23 +141,24 @@ impl Writer {
     #[inline]
     pub(super) fn on_value(&mut self, bytes: usize) {
         if let Some(extension) = patience::extension_for(bytes)
-            && self.extend_limits(extension)
-            && self.cx.version >= Version::PATIENCE
+            && let Some(announced) = self.links.announced.raised_to(extension, self.cx.now)
         {
-            for id in self.links.ids().filter(|id| self.versions.understands(*id)) {
+            self.links.announced = announced;
+            self.extend_limits(extension);
+            let readers = self.links.ids().filter(|id| self.versions.understands(*id));
+            for id in readers.filter(|_| self.cx.version >= Version::PATIENCE) {
                 self.out.messages.push((id, self.cx.envelope(id, Message::Patience(extension.as_millis() as u32))));
             }
         }
     }
 
-    /// Returns true if the limits have grown.
     #[cold]
-    fn extend_limits(&mut self, extension: Duration) -> bool {
-        let raised = self.cx.peers.patience.raised_to(extension, self.cx.now).filter(|_| Rule::Progress.holds());
-        if let Some(patience) = raised {
+    fn extend_limits(&mut self, extension: Duration) {
+        if let Some(patience) = self.cx.peers.patience.raised_to(extension, self.cx.now)
+            && Rule::Progress.holds()
+        {
             self.set_all(|view| view.peers.patience = patience);
         }
-        raised.is_some()
     }
 
     /// The caller's `Outbox` for this node has another load.
@@ -197,7 +200,7 @@ impl Writer {
             Message::Piece(_) => {}
             _ if !self.versions.understands(through) => {}
             Message::Accepted(micros) => self.on_accepted(micros),
-            Message::Patience(millis) => _ = self.extend_limits(Duration::from_millis(millis.into())),
+            Message::Patience(millis) => self.extend_limits(Duration::from_millis(millis.into())),
             Message::ShardMerge(notice) => self.on_merge_notice(through, *notice),
             _ if envelope.to == self.cx.id => {
                 self.deliver(through, Envelope { message: envelope.message.received(), ..envelope });

@@ -161,7 +161,7 @@ impl HeldReplies {
                 (Fate::Void, Release::Answer(task, ..) | Release::Applied(task, ..)) => {
                     cx.events.push_back(Event::Voided(task));
                 }
-                (Fate::Open, release) if cx.now < held.deadline => self.0.push_back(Held { release, ..held }),
+                (Fate::Open, release) if !cx.is_past(held.deadline) => self.0.push_back(Held { release, ..held }),
                 _ => {}
             }
         }

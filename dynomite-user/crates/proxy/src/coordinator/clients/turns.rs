@@ -1,7 +1,8 @@
 //! Lets the clients of a worker take turns with their costly requests. A datastore executes what it has read, also after
 //! the request has timed out. So only as many clients go on as their replicas can answer soon, and the others are not read.
 //!
-//! A client has at most one turn, from a costly request to its reply. Its `Window` limits the requests behind that one.
+//! The reads of a client whose last replies were long count as costly, too. A client has at most one turn, from such a
+//! request to its reply. Its `Window` limits the requests behind that one.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,6 +18,8 @@ use crate::coordinator::{Admission, ClientId, Coordinator, Effects};
 
 /// The time of a turn aims at this part of the time limit.
 const TIMEOUT_DIVISOR: u32 = 8;
+/// A turn may also take so many times as long as one without a queue, up to a quarter of the time limit.
+const SLOWDOWN: u32 = 3;
 /// So many clients go on while the cost of their requests is unknown.
 const FIRST_TURNS: usize = 8;
 /// With fewer turns the datastore would be idle between two requests.
@@ -56,7 +59,10 @@ struct Queue {
     limited_at: Moment,
     /// It may still have clients that have disconnected.
     waiting: VecDeque<ClientId>,
-    /// A request has failed after a long time, so the replicas may be down.
+    /// The time of the last turn that had hardly any other one before it.
+    without_queue: Duration,
+    succeeded_at: Moment,
+    /// A request has failed after a long time in which none has succeeded, so the replicas may be down.
     has_failed: bool,
 }
 
@@ -82,13 +88,21 @@ impl Queue {
 
     /// Sets the limit by the time that one of so many turns has taken.
     fn on_reply(&mut self, turns: usize, took: Duration, is_error: bool, now: Moment) {
-        let aim = self.timeout / TIMEOUT_DIVISOR;
+        if !is_error {
+            self.succeeded_at = now;
+            if turns <= TURNS_MIN {
+                self.without_queue = took;
+            }
+        }
+        // Fewer turns do not shorten a request that is slow by itself, and would only leave the replicas idle.
+        let aim = (SLOWDOWN * self.without_queue).clamp(self.timeout / TIMEOUT_DIVISOR, self.timeout / 4);
         let by_time = (turns as u128 * aim.as_micros() / took.as_micros().max(1)) as usize;
         let limit = by_time.clamp(TURNS_MIN, FIRST_TURNS.max(GROWTH * turns));
         if limit >= self.limit || took > aim || now.since(self.limited_at) >= MEMORY {
             (self.limit, self.limited_at) = (limit, now);
         }
-        self.has_failed |= is_error && took > self.timeout / 3 && !self.waiting.is_empty();
+        let is_outage = took.min(now.since(self.succeeded_at)) > self.timeout / 2;
+        self.has_failed |= is_outage && !self.waiting.is_empty();
     }
 }
 
@@ -127,10 +141,11 @@ impl Coordinator {
     /// Returns the queue in which a request needs a turn.
     #[inline]
     pub(crate) fn queue_of(&self, client: ClientId, request: &Request<'_>) -> Option<QueueId> {
-        if !is_costly(request) || !matches!(request.command.routing, Routing::Normal) {
+        let state = self.clients.get(client.0 as usize)?.as_ref()?;
+        let may_take_long = is_costly(request) || state.reply_queue.window.expects_long_reply(request);
+        if !may_take_long || !matches!(request.command.routing, Routing::Normal) {
             return None;
         }
-        let state = self.clients.get(client.0 as usize)?.as_ref()?;
         if state.requester != Requester::Client || !state.begun.is_idle() || matches!(state.turn, Turn::Running { .. })
         {
             return None;

@@ -13,6 +13,8 @@ use dynomite_protocol::{Flags, Kind, Request, Routing};
 /// its lease.
 const FIRST_REQUESTS: usize = 16;
 const FIRST_COSTLY: usize = 64;
+/// Replies of this size narrow the window below its first width.
+const LONG_BYTES: usize = REPLY_BYTES / FIRST_REQUESTS;
 /// The limits grow at most by this factor in a step.
 const GROWTH: usize = 8;
 /// The costly requests of a round aim at this part of the time limit.
@@ -93,6 +95,14 @@ impl Window {
         if self.bytes >= REPLY_BYTES {
             self.follow_replies();
         }
+    }
+
+    /// Returns true if the reply to a request is probably so long that only a few of them fit into a batch.
+    #[inline]
+    pub fn expects_long_reply(&self, request: &Request<'_>) -> bool {
+        let are_long =
+            if self.replies == 0 { self.requests_max < FIRST_REQUESTS } else { self.bytes > self.replies * LONG_BYTES };
+        are_long && returns_data(request)
     }
 
     fn follow_replies(&mut self) {

@@ -37,7 +37,7 @@ fn answer(node: &mut Dialogue, legs: Range<usize>, millis: u64) -> Vec<u32> {
 
 #[test]
 fn the_number_of_turns_follows_their_time_and_clients_keep_their_order() {
-    for (millis, turns) in [(1, 64), (50, 20), (250, 4), (990, 2)] {
+    for (millis, turns) in [(1, 64), (40, 25), (100, 20), (500, 4), (990, 2)] {
         let mut node = node("a/r1:0");
         assert_eq!(send(&mut node, 0..100, "smembers k"), 8);
         assert_eq!(answer(&mut node, 0..8, millis), (8..8 + turns).collect::<Vec<u32>>());
@@ -56,6 +56,27 @@ fn other_requests_pass_the_waiting_clients() {
         assert_eq!(send(&mut node, [client], line), 1, "{line}");
     }
     assert_eq!(send(&mut node, [0], "smembers k"), 1, "the pipeline of a client that has its turn");
+}
+
+#[test]
+fn reads_take_turns_while_their_replies_are_long() {
+    for (bytes, accepted) in [(100, 12), (600_000, 8)] {
+        let mut node = node("a/r1:0");
+        assert_eq!(send(&mut node, 0..12, "get k"), 12);
+        for leg in 0..12 {
+            node.answer(leg, &format!("${bytes}\r\n{}", "v".repeat(bytes)));
+        }
+        assert_eq!(send(&mut node, 0..12, "get k"), accepted);
+    }
+}
+
+#[test]
+fn a_timeout_beside_good_replies_fails_no_waiting_client() {
+    let mut node = node("a/r1:0");
+    send(&mut node, 0..100, "smembers k");
+    assert_eq!(answer(&mut node, 0..4, 900), []);
+    node.at(1000);
+    assert_eq!(node.recorder.resumed, [8, 9]);
 }
 
 #[test]
