@@ -74,7 +74,7 @@ fn reads_take_turns_while_their_replies_are_long() {
 fn a_timeout_beside_good_replies_fails_no_waiting_client() {
     let mut node = node("a/r1:0");
     send(&mut node, 0..100, "smembers k");
-    assert_eq!(answer(&mut node, 0..4, 900), []);
+    assert!(answer(&mut node, 0..4, 900).is_empty());
     node.at(1000);
     assert_eq!(node.recorder.resumed, [8, 9]);
 }
