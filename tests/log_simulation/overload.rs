@@ -90,9 +90,10 @@ fn costly_requests_depose_no_leader() {
         // Together these take longer than the timeout.
         (15, 600, 1, "LRANGE missing 0 -1", "*0\r\n"),
         (15, 600, 1, "LREM missing 0 a", ":0\r\n"),
-        (45, 100, 1, "LREM missing 0 a", ":0\r\n"),
+        (45, 100, 1, "LRANGE missing 0 -1", "*0\r\n"),
     ] {
         let slowness = Slowness { micros_per_command: 1000 * millis, nanos_per_byte: 0 };
+        println!("{clients} clients send {line}, and each command takes {millis} ms");
         check(slowness, clients, &words(line).repeat(depth), &reply.repeat(depth));
     }
 }

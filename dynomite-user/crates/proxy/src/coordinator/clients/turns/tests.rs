@@ -1,3 +1,5 @@
+//! Many clients of one worker send costly requests.
+
 use std::ops::Range;
 
 use super::*;
