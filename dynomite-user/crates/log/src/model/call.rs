@@ -318,6 +318,7 @@ pub struct Caller {
 
 /// A message from a worker to the writer.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all are calls, and a box would cost each one an allocation")]
 pub enum Submission {
     /// The keys of the call have these tokens.
     Call(Caller, Call, TokenSet),

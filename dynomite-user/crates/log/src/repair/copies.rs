@@ -136,7 +136,7 @@ impl Repair {
         for image in images {
             let may_lack_overwrite = may_have_skipped && self.has_reduced_overwrite(state, &image.key);
             let ends_with = taken.includes(state.log.floor()).then_some(image.ends_with);
-            let offer = Evidence::Offer(Remote { ends_with, may_lack_overwrite, ..remote(&image, state) });
+            let offer = Evidence::Offer(Remote { may_lack_overwrite, ends_with, ..remote(&image, state) });
             match self.resolve(state, &image.key, offer, view) {
                 Resolution::TakeRemote => accepted.push(image),
                 Resolution::GiveWay { loses_writes } => {

@@ -367,7 +367,7 @@ impl Replica {
             // A copy could only come from another datacenter, and this one would decide nothing while that is away.
             (Some(last), Some(keys)) if self.has_decided_alone(last, cx) && Rule::LostReply.holds() => {
                 cx.calls.on_void_kept(cx.now);
-                self.repair.publish_now(&Vec::from_iter(keys.iter().cloned()), cx);
+                self.repair.publish_now(&keys.iter().cloned().collect::<Vec<_>>(), cx);
             }
             _ => self.mark_last_batch(Cause::WrongValue, last_keys, cx),
         }

@@ -143,7 +143,8 @@ impl Coordinator {
     pub(crate) fn queue_of(&self, client: ClientId, request: &Request<'_>) -> Option<QueueId> {
         let state = self.clients.get(client.0 as usize)?.as_ref()?;
         let may_take_long = is_costly(request) || state.reply_queue.window.expects_long_reply(request);
-        if !may_take_long || !matches!(request.command.routing, Routing::Normal) {
+        // A request that has waited gets its turn, even if shorter replies have come meanwhile.
+        if !may_take_long && state.turn == Turn::None || !matches!(request.command.routing, Routing::Normal) {
             return None;
         }
         if state.requester != Requester::Client || !state.begun.is_idle() || matches!(state.turn, Turn::Running { .. })

@@ -73,6 +73,21 @@ fn reads_take_turns_while_their_replies_are_long() {
 }
 
 #[test]
+fn a_read_that_has_waited_takes_its_turn_although_the_replies_have_become_short() {
+    let mut node = node("a/r1:0");
+    for _ in 0..3 {
+        send(&mut node, [9], "get k");
+    }
+    node.answer(0, &format!("$600000\r\n{}", "v".repeat(600_000)));
+    send(&mut node, 0..8, "smembers k");
+    assert_eq!(send(&mut node, [9], "get k"), 0);
+    assert_eq!(answer(&mut node, 1..11, 1), [9]);
+    assert_eq!(send(&mut node, [9], "get k"), 1);
+    node.answer_last("$-1");
+    assert_eq!(client_mut(&mut node.coordinator.clients, ClientId(9)).unwrap().turn, Turn::None);
+}
+
+#[test]
 fn a_timeout_beside_good_replies_fails_no_waiting_client() {
     let mut node = node("a/r1:0");
     send(&mut node, 0..100, "smembers k");
