@@ -36,30 +36,40 @@ fn behind_failed_disk() -> (World, String) {
     (world, "k".to_owned())
 }
 
-/// Node 1 has acknowledged a write for node 0 while their rack was cut off, and then it has died.
-fn behind_dead_owner() -> (World, String) {
+/// An owner has acknowledged a write for node 0, while both were cut off from the others. Then that owner has died.
+/// Member 1 is in the rack of node 0, and member 2 in another one.
+fn behind_dead_owner(owner: usize) -> (World, String) {
     let mut world = start(&[&[0, HALF], &[0], &[0]]);
+    let owner = world.members()[owner];
     let tokens = world.owned_tokens(1).unwrap();
     let is_foreign = |key: &String| tokens.contains(crate::world::settings().token(key.as_bytes()));
     let key = (0..).map(|number| format!("k{number}")).find(is_foreign).unwrap();
-    world.cuts.extend((2..world.nodes.len()).flat_map(|far| [(0, far), (far, 0), (1, far), (far, 1)]));
+    for far in (1..world.nodes.len()).filter(|far| *far != owner) {
+        world.cuts.extend([(0, far), (far, 0), (owner, far), (far, owner)]);
+    }
     world.run(3000);
-    assert_eq!(ask(&mut world, 0, WRITER, &format!("SET {key} 1")), "+OK\r\n");
-    world.kill(1, true);
+    world.send(0, WRITER, &words(&format!("SET {key} 1")));
+    world.run(1000);
+    assert_eq!(replies(&mut world, WRITER), "+OK\r\n");
+    world.kill(owner, true);
     world.cuts.clear();
     world.run(1000);
     (world, key)
 }
 
+fn bring_write_back(world: &mut World) {
+    world.nodes[0].is_disk_full = false;
+    if world.nodes[1].writer.is_none() {
+        world.start(1);
+    }
+    world.run(2000);
+}
+
 #[test]
 fn a_read_waits_for_the_return_of_its_clients_write() {
-    for (mut world, key) in [behind_failed_disk(), behind_dead_owner()] {
+    for (mut world, key) in [behind_failed_disk(), behind_dead_owner(1)] {
         read_together(&mut world, &key);
-        world.nodes[0].is_disk_full = false;
-        if world.nodes[1].writer.is_none() {
-            world.start(1);
-        }
-        world.run(2000);
+        bring_write_back(&mut world);
         assert_eq!(replies(&mut world, WRITER), VALUE);
         assert!(world.closed.is_empty());
     }
@@ -67,11 +77,44 @@ fn a_read_waits_for_the_return_of_its_clients_write() {
 
 #[test]
 fn a_client_whose_write_stays_away_gets_an_error_and_is_closed() {
-    for (mut world, key) in [behind_failed_disk(), behind_dead_owner()] {
+    for (mut world, key) in [behind_failed_disk(), behind_dead_owner(1)] {
         read_together(&mut world, &key);
         world.run(3000);
         assert_eq!(replies(&mut world, WRITER), format!("-ERR {}\r\n", Failure::DatastoreUnfit.text()));
         assert_eq!(world.closed, [WRITER]);
         assert_eq!(ask(&mut world, 0, WRITER, &format!("{QUORUM};GET {key}")), "+OK\r\n$-1\r\n");
+    }
+}
+
+#[test]
+fn a_blocking_command_waits_for_the_return_of_its_clients_write() {
+    for (mut world, key) in [behind_failed_disk(), behind_dead_owner(1)] {
+        assert_eq!(ask(&mut world, 0, WRITER, &format!("{QUORUM};BLPOP {key} 0.1")), "+OK\r\n");
+        bring_write_back(&mut world);
+        assert!(replies(&mut world, WRITER).starts_with("-WRONGTYPE"));
+    }
+}
+
+#[track_caller]
+fn check_fails(mut world: World, line: &str) {
+    assert_eq!(ask(&mut world, 0, WRITER, &format!("{QUORUM};{line}")), "+OK\r\n", "{line}");
+    world.run(3500);
+    assert_eq!(replies(&mut world, WRITER), format!("-ERR {}\r\n", Failure::DatastoreUnfit.text()), "{line}");
+    assert_eq!(world.closed, [WRITER], "{line}");
+}
+
+#[test]
+fn a_blocking_command_fails_while_its_clients_write_stays_away() {
+    for seconds in [0.0, 0.1] {
+        for (world, key) in [behind_failed_disk(), behind_dead_owner(1), behind_dead_owner(2)] {
+            check_fails(world, &format!("BLPOP {key} {seconds}"));
+        }
+    }
+}
+
+#[test]
+fn a_scan_fails_while_its_clients_write_stays_away() {
+    for line in ["KEYS *", "DBSIZE"] {
+        check_fails(behind_dead_owner(2).0, line);
     }
 }

@@ -295,7 +295,7 @@ impl Router {
                 Some((term, reader)) => (to, Route::Read { term, after, reader }, Some(term)),
                 None => (to, Route::Final { term: term.unwrap_or_default(), after }, term),
             },
-            Choice::Home(to) if task.call.barrier.is_some() => (to, Route::Barrier, None),
+            Choice::Home(to) if task.call.barrier.is_some() => (to, Route::barrier(after, cx.version), None),
             Choice::Home(to) => (to, Route::home(after, cx.version), None),
         };
         self.send(number, to, route, term.zip(replica.map(|replica| replica.store().skips())), cx);

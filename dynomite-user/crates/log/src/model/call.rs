@@ -250,9 +250,10 @@ impl Failure {
         !matches!(self, Failure::Unconfirmed | Failure::PeerLost | Failure::DatastoreLost | Failure::Unlogged)
     }
 
-    /// Returns true if the call was not executed, and a later attempt may succeed.
+    /// Returns true if the call was not executed, and a later attempt may succeed. The entries that the call follows
+    /// may be lost for good.
     pub(crate) fn is_transient(self) -> bool {
-        self.is_not_executed() && !matches!(self, Failure::NoDatabase | Failure::KeyRefused)
+        self.is_not_executed() && !matches!(self, Failure::NoDatabase | Failure::KeyRefused | Failure::DatastoreUnfit)
     }
 
     /// Returns the nearest failure that the messages of this version have.

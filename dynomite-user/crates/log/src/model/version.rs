@@ -33,6 +33,8 @@ impl Version {
     pub const SHARD_MERGES: Version = Version(9);
     /// A node announces a large value before it falls silent over it.
     pub const PATIENCE: Version = Version(9);
+    /// A barrier at another node names the entries that it follows.
+    pub const BARRIER_AFTER: Version = Version(9);
     pub const NEWEST: Version = Version::SHARED_CALLS;
 
     pub const fn number(self) -> u8 {

@@ -52,7 +52,7 @@ impl Router {
             match task.state {
                 State::Parked | State::Waiting(_) if end.is_some() => self.end_wait(number, end.unwrap_or(NOTHING), cx),
                 State::Parked if own == Fitness::Unable => self.dispatch(number, replica, cx),
-                State::Waiting(failure) if gives_up => {
+                State::Waiting(failure) if gives_up || is_late && !failure.is_transient() => {
                     self.finish(number, Err(failure), Vector::default(), cx);
                 }
                 State::Waiting(_) => self.dispatch(number, replica, cx),

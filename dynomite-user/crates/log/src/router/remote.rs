@@ -53,7 +53,9 @@ impl Router {
         let mut call = if is_home { Call::clone(&task.call) } else { Call::clone(&task.attempt()) };
         if let (Some(blocking), Some(wait)) = (&task.blocking, &mut call.wait) {
             wait.millis = blocking.until.map(|until| until.since(cx.now).as_millis() as u64);
-        } else {
+        }
+        // A blocking command has a deadline only for each attempt.
+        if !is_home || task.blocking.is_none() {
             call.timeout = (task.deadline - HOP_TIME).since(cx.now).as_millis() as u32;
         }
         if call.has_scripts {
@@ -149,7 +151,7 @@ impl Router {
     fn on_call(&mut self, from: NodeId, message: Message, replica: Option<&Replica>, cx: &mut Context) {
         let Message::Call { id, mut call, route, receipt } = message else { return };
         cx.view.peers.on_call(from, cx.view.now);
-        if matches!(route, Route::Barrier) {
+        if matches!(route, Route::Barrier | Route::BarrierAfter(_)) {
             Arc::make_mut(&mut call).barrier = Some(Barrier::HERE);
         }
         let arrival = match receipt {

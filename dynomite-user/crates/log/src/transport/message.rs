@@ -216,6 +216,7 @@ impl Message {
             }
             Message::ShardMerge(_) => Version::SHARD_MERGES,
             Message::Patience(_) => Version::PATIENCE,
+            Message::Call { route: Route::BarrierAfter(_), .. } => Version::BARRIER_AFTER,
             Message::FullReport(..) | Message::VoteAfter { .. } => Version::HISTORIES,
             Message::Call { route: Route::HomeAfter(_) | Route::Read { .. }, .. } => Version::HISTORIES,
             Message::QuietAppend(_) | Message::WantLogged(_) | Message::Logged(_) => Version::HISTORIES,
@@ -365,6 +366,8 @@ pub(crate) enum Route {
     HomeAfter(Vector),
     /// `Final` for a quorum read. The sender takes the reply only while it is this incarnation and has voted in no later term.
     Read { term: Term, after: Vector, reader: Origin },
+    /// The same as `Barrier`, and the call follows these entries.
+    BarrierAfter(Vector),
 }
 
 impl Route {
@@ -372,9 +375,17 @@ impl Route {
         if after.is_empty() || version < Version::HISTORIES { Route::Home } else { Route::HomeAfter(after) }
     }
 
+    pub fn barrier(after: Vector, version: Version) -> Route {
+        if after.is_empty() || version < Version::BARRIER_AFTER { Route::Barrier } else { Route::BarrierAfter(after) }
+    }
+
     /// Returns the entries that the datastore must have before it executes the call.
     pub fn after(&self) -> Option<&Vector> {
-        if let Route::Final { after, .. } | Route::HomeAfter(after) = self { Some(after) } else { None }
+        if let Route::Final { after, .. } | Route::HomeAfter(after) | Route::BarrierAfter(after) = self {
+            Some(after)
+        } else {
+            None
+        }
     }
 }
 

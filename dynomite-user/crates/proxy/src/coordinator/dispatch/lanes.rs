@@ -24,6 +24,8 @@ const GROUPS_SEARCHED: usize = 32;
 
 /// The id of a client's session, and that of a shard.
 pub(crate) type Lane = (u64, u64);
+/// With this bit, the id of a session names a second lane, which has the barriers of the client's scans.
+pub(crate) const BARRIER_LANE: u64 = 1 << 63;
 
 /// The requests of one client in one call.
 pub(crate) struct Run {
@@ -49,6 +51,14 @@ pub(crate) struct Run {
     /// While it may share: the number of its requests for which `dynomite_log::is_costly` holds.
     pub costly: usize,
     pub lane: Lane,
+}
+
+impl Run {
+    /// Returns the id of its client's session.
+    #[inline]
+    pub fn session(&self) -> u64 {
+        self.lane.0 & !BARRIER_LANE
+    }
 }
 
 #[derive(Default)]

@@ -47,7 +47,6 @@ struct Answer<'a> {
     frames: &'a [u8],
     /// The reply to each request if the call has failed. It is empty otherwise.
     error: &'a [u8],
-    failure: Option<Failure>,
 }
 
 impl Coordinator {
@@ -77,8 +76,10 @@ impl Coordinator {
             if is_shared {
                 frames = &frames[..rest.by_ref().take(run.tickets.len()).map(<[u8]>::len).sum()];
             }
-            let answer = Answer { replies: &replies, frames, error: &error, failure };
-            self.answer_run(&run, answer, reply_bytes_max, now, effects);
+            if failure == Some(Failure::DatastoreUnfit) {
+                self.close_if_write_is_lost(&run, effects);
+            }
+            self.answer_run(&run, Answer { replies: &replies, frames, error: &error }, reply_bytes_max, now, effects);
             self.lanes.recycle(run);
         }
         self.stats.set_stages(StageTimes::default());
@@ -87,7 +88,7 @@ impl Coordinator {
     fn answer_run(
         &mut self,
         run: &Run,
-        Answer { replies, frames, error, failure }: Answer<'_>,
+        Answer { replies, frames, error }: Answer<'_>,
         reply_bytes_max: usize,
         now: Moment,
         effects: &mut impl Effects,
@@ -105,9 +106,6 @@ impl Coordinator {
             state.logged.is_unapplied |= replies.is_unapplied;
             state.logged.wait.take_if(|_| run.call.wait.is_some());
             state.logged.on_writes(run.call.level, &replies.last_writes);
-            if state.logged.may_have_lost_write(run, failure) {
-                state.reply_queue.close(run.client, effects);
-            }
             let is_watch = run.is_closed
                 && request_of(&run.call.frames)
                     .is_some_and(|one| one.command.routing == Routing::Stateful(Stateful::Watch));

@@ -391,7 +391,7 @@ impl Coordinator {
         let logs = Some(self.control.replication.mode.logs()).filter(|logs| *logs > 0)?;
         let name_writes = |run: &Run, call: &mut Call| {
             let state = self.clients.get(run.client.0 as usize).and_then(Option::as_ref);
-            if let Some(state) = state.filter(|state| state.session.id() == run.lane.0) {
+            if let Some(state) = state.filter(|state| state.session.id() == run.session()) {
                 state.logged.name_writes(run, call);
             }
         };

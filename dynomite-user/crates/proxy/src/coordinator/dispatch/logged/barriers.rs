@@ -8,7 +8,7 @@ use dynomite_ring::{ConsistencyLevel, PeerId};
 
 use super::{Prepared, new_run};
 use crate::coordinator::clients::{ClientState, client_mut};
-use crate::coordinator::dispatch::lanes::Run;
+use crate::coordinator::dispatch::lanes::{BARRIER_LANE, Run};
 use crate::coordinator::run::{ReplyTo, ReplyTransform, Work};
 use crate::coordinator::{ClientId, Coordinator};
 
@@ -45,8 +45,8 @@ impl Coordinator {
         let tokens =
             self.topology.owned_tokens(true).remove(&barrier.peer).unwrap_or_else(|| self.tokens_of_shard(None));
         let run = as_barrier(new_run(client, &tokens, Level::Quorum, self.datastore_timeout(), now), barrier);
-        // The id is that of no session. A call of the client's own would let its next writes overtake the read.
-        let id = u64::MAX - 1 - u64::from(client.0);
+        // A call in the client's own lane would let its next writes overtake the read.
+        let id = BARRIER_LANE | client_mut(&mut self.clients, client).map_or(0, |state| state.session.id());
         self.submit(Prepared { id, run }, (reply_to, Work::Logged, ReplyTransform::AsIs), now);
     }
 

@@ -2,15 +2,12 @@
 //!
 //! The leader waits for these writes. They may be lost for good, so a client that has waited in vain is closed.
 
-use dynomite_log::call::{Call, Failure, LastWrite, Level};
+use dynomite_log::call::{Call, LastWrite, Level};
 
 use super::LoggedClient;
+use crate::coordinator::clients::client_mut;
 use crate::coordinator::dispatch::lanes::Run;
-
-/// A blocking command is tried again after each failure, so it would wait for a lost write without an end.
-fn follows_writes(call: &Call) -> bool {
-    call.level != Level::One && call.wait.is_none()
-}
+use crate::coordinator::{Coordinator, Effects};
 
 fn add(known: &mut Vec<LastWrite>, write: &LastWrite) {
     match known.iter_mut().find(|known| known.tokens.id() == write.tokens.id()) {
@@ -32,7 +29,7 @@ impl LoggedClient {
     }
 
     fn writes_before<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = &'a LastWrite> {
-        self.plain_writes.iter().filter(|write| follows_writes(&run.call) && write.tokens.overlaps(&run.tokens))
+        self.plain_writes.iter().filter(|write| run.call.level != Level::One && write.tokens.overlaps(&run.tokens))
     }
 
     /// Lets the call with a run of this client follow its writes.
@@ -42,10 +39,17 @@ impl LoggedClient {
             add(&mut call.follows, write);
         }
     }
+}
 
-    /// Returns true if a run may have failed because the leader has not got a write of this client.
-    #[inline]
-    pub fn may_have_lost_write(&self, run: &Run, failure: Option<Failure>) -> bool {
-        failure == Some(Failure::DatastoreUnfit) && self.writes_before(run).next().is_some()
+impl Coordinator {
+    /// A run has failed with `Failure::DatastoreUnfit`, perhaps because the leader has not got a write of its client.
+    #[cold]
+    pub(crate) fn close_if_write_is_lost(&mut self, run: &Run, effects: &mut impl Effects) {
+        if let Some(state) = client_mut(&mut self.clients, run.client)
+            && state.session.id() == run.session()
+            && state.logged.writes_before(run).next().is_some()
+        {
+            state.reply_queue.close(run.client, effects);
+        }
     }
 }
