@@ -91,6 +91,8 @@ fn costly_requests_depose_no_leader() {
         (15, 600, 1, "LRANGE missing 0 -1", "*0\r\n"),
         (15, 600, 1, "LREM missing 0 a", ":0\r\n"),
         (45, 100, 1, "LRANGE missing 0 -1", "*0\r\n"),
+        // The first batch has only a few requests, and takes over a second.
+        (45, 100, 1, "LREM missing 0 a", ":0\r\n"),
     ] {
         let slowness = Slowness { micros_per_command: 1000 * millis, nanos_per_byte: 0 };
         println!("{clients} clients send {line}, and each command takes {millis} ms");
@@ -211,13 +213,19 @@ fn a_memcached_that_sends_a_long_reply_is_not_silent() {
     assert_eq!(with_and_without(Rule::Progress, survives_long_reply), [true, false]);
 }
 
-/// The leader's datastore takes over a second for a value that a follower has written. Returns true if the leader stays.
-fn survives_large_value() -> bool {
+/// Returns three racks and their leader.
+fn with_large_log() -> (World, usize) {
     let mut world = World::new(fastrand::Rng::with_seed(1), &[3]);
     world.bytes_max = 256 << 20;
     world.restart_all(|_| {});
     world.run(4000);
     let leader = world.leader().unwrap();
+    (world, leader)
+}
+
+/// The leader's datastore takes over a second for a value that a follower has written. Returns true if the leader stays.
+fn survives_large_value() -> bool {
+    let (mut world, leader) = with_large_log();
     let (follower, term) = ((leader + 1) % 3, status(&world, leader).term);
     world.nodes[leader].slowness.nanos_per_byte = 50;
     world.send(follower, LIGHT, &request(["SET", "large", &"v".repeat(25_000_000)]));
@@ -237,11 +245,7 @@ fn a_leader_that_applies_a_large_value_does_not_lag() {
 /// These nodes, counted from the leader, stall for two seconds over a value that the client of `origin` writes.
 /// Returns true if the write succeeds in the same term.
 fn survives_stall_over_value(origin: usize, stalled: &[usize]) -> bool {
-    let mut world = World::new(fastrand::Rng::with_seed(1), &[3]);
-    world.bytes_max = 256 << 20;
-    world.restart_all(|_| {});
-    world.run(4000);
-    let leader = world.leader().unwrap();
+    let (mut world, leader) = with_large_log();
     let (origin, term) = ((leader + origin) % 3, status(&world, leader).term);
     connect(&mut world, origin, LIGHT);
     world.nodes[leader].datastore_paused_until = world.now + 300;
@@ -264,11 +268,7 @@ fn survives_stall_over_value(origin: usize, stalled: &[usize]) -> bool {
 
 #[test]
 fn large_values_in_a_queue_may_take_longer_than_the_timeout() {
-    let mut world = World::new(fastrand::Rng::with_seed(1), &[3]);
-    world.bytes_max = 256 << 20;
-    world.restart_all(|_| {});
-    world.run(4000);
-    let leader = world.leader().unwrap();
+    let (mut world, leader) = with_large_log();
     world.nodes[leader].slowness.nanos_per_byte = 80;
     let clients = LIGHT..LIGHT + 3;
     for client in clients.clone() {

@@ -15,9 +15,9 @@ const CALLS_MIN: usize = 4;
 const FIRST_CALLS: usize = 64;
 const GROWTH: usize = 4;
 
-/// Each costly request beyond the first ones gives the datastore more time, up to a limit.
-const COSTLY_WITHOUT_GRACE: usize = 16;
-const GRACE_PER_REQUEST: Duration = Duration::from_millis(50);
+/// Each costly request gives the datastore more time. With the least grace a silent leader is still replaced within two seconds.
+const GRACE_PER_REQUEST: Duration = Duration::from_millis(40);
+const GRACE_MIN: Duration = Duration::from_millis(700);
 const GRACE_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy)]
@@ -47,7 +47,7 @@ fn next_limit(count: usize, took: Duration, reply_bytes: usize) -> usize {
 
 /// Returns how much longer than usual a datastore may be silent with so many costly requests.
 pub fn grace(costly: usize) -> Duration {
-    (GRACE_PER_REQUEST * costly.saturating_sub(COSTLY_WITHOUT_GRACE) as u32).min(GRACE_MAX)
+    if costly == 0 { Duration::ZERO } else { (GRACE_PER_REQUEST * costly as u32).clamp(GRACE_MIN, GRACE_MAX) }
 }
 
 impl BatchLimit {
