@@ -208,3 +208,36 @@ fn a_flush_without_a_list_takes_about_a_second_and_spares_later_writes() {
     assert_eq!(replies(&mut world, 0), "OK\r\nSTORED\r\n");
     assert_eq!(outcome(&mut world), "1 1 1");
 }
+
+#[test]
+fn a_direct_flush_between_the_markers_and_a_call_frees_no_lock() {
+    let mut world = cluster(&[3], DcQuorum);
+    let leader = world.leader().unwrap();
+    world.send(leader, leader, b"add k 0 0 1\r\n5\r\n");
+    while !world.has_pending_call(leader) {
+        world.step();
+    }
+    let mut commands = Vec::from(std::mem::take(&mut world.nodes[leader].to_datastore)).concat();
+    let call = commands.split_off(commands.windows(5).position(|start| start == b"ms k ").unwrap());
+    world.nodes[leader].to_datastore.push_back(commands);
+    let first_replies = world.run_memcached(leader, false);
+    world.nodes[leader].from_datastore.extend(first_replies);
+    inject(Fault::FlushKeys, leader, &mut world);
+    world.nodes[leader].to_datastore.push_back(call);
+    assert_eq!(outcome(&mut world), "9 9 9");
+    assert_eq!(replies(&mut world, leader), "NOT_STORED\r\n");
+}
+
+#[test]
+fn a_rebuilt_replica_keeps_an_item_that_its_source_was_searching_for() {
+    let mut world = cluster(&[2], DcQuorum);
+    let leader = world.leader().unwrap();
+    assert_eq!(ask(&mut world, leader, "delete k;"), "DELETED;");
+    world.run(5000);
+    world.nodes[1 - leader].datastore_paused_until = u64::MAX;
+    assert_eq!(ask(&mut world, leader, "add k 0 0 1;5;"), "");
+    world.nodes[1 - leader].datastore_paused_until = 0;
+    inject(Fault::DatastoreEmptied, 1 - leader, &mut world);
+    assert_eq!(outcome(&mut world), "5 5");
+    assert_eq!(replies(&mut world, leader), "STORED\r\n");
+}

@@ -344,10 +344,13 @@ impl Queue {
         self.record(key, records);
     }
 
-    /// An overwrite ends a refusal, and no earlier extension counts.
+    /// An overwrite ends a refusal or the search for an evicted value, and no earlier extension counts.
     #[inline]
     pub fn on_overwrite(&mut self, key: &[u8], records: &mut Frame) {
         let Some(repair) = self.keys.get_mut(key) else { return };
+        if repair.causes.are_only_eviction() && repair.staleness.is_none() {
+            return self.remove(key, Exit::Overwritten, records);
+        }
         let was_refused = repair.causes.has(Cause::Refused);
         if was_refused {
             repair.causes = repair.causes.without(Cause::Refused).with(Cause::Mismatch);
@@ -355,6 +358,13 @@ impl Queue {
         }
         if repair.extended_to.take().is_some() || was_refused {
             self.record(key, records);
+        }
+    }
+
+    /// An item of a cache has a write that follows all others. It lacks nothing now, so it must not be deleted in doubt.
+    pub fn on_latest_item(&mut self, key: &[u8], cx: &mut Context) {
+        if self.trouble(key) == Some(Trouble::Lacks) && self.stale.get(key).is_none() {
+            self.on_new_value(key, Exit::Overwritten, cx);
         }
     }
 

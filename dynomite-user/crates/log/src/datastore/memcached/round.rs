@@ -1,6 +1,7 @@
 //! Executes the waiting batches of all shards together. A round takes one exchange with memcached, and sometimes more:
 //!
-//! 1. The log's own commands, then the item with the markers, then the calls.
+//! 1. The log's own commands, then the item with the markers, then the calls. A check of the markers follows the clients'
+//!    requests in each exchange, because another client may flush memcached between any two commands.
 //! 2. The items that updates have left are read back, once for each key. If the markers were missing, the count of flushes tells
 //!    an eviction from a flush by another client.
 //! 3. The side effects of those reads are undone, and evicted markers are written again.
@@ -130,6 +131,13 @@ impl Exchange {
         &mut self.commands
     }
 
+    fn check(&mut self, positions: &Positions) {
+        if positions.token.is_some() {
+            // Unlike `mg`, this command counts as no hit.
+            write_meta("me", POSITIONS.as_bytes(), "", self.add(Awaited::Positions));
+        }
+    }
+
     fn delete(&mut self, key: &[u8]) {
         write_meta("md", key, "", self.add(Awaited::Deletion));
     }
@@ -176,17 +184,18 @@ impl Round {
         }
         round.has_work =
             !round.calls.is_empty() || round.next.awaited.iter().any(|one| !matches!(one, Awaited::Clock(_)));
+        let needs_check = !connection.positions.is_changed() || !round.calls.is_empty();
         if connection.positions.is_changed() {
             connection.positions.write(
                 tokens.next(now),
                 connection.server.item_bytes_max,
                 round.next.add(Awaited::Positions),
             );
-        } else if connection.positions.token.is_some() {
-            // Unlike `mg`, this command counts as no hit.
-            write_meta("me", POSITIONS.as_bytes(), "", round.next.add(Awaited::Positions));
         }
         round.plan_calls(connection, (tokens, now));
+        if needs_check {
+            round.next.check(&connection.positions);
+        }
         round.send(out);
         round
     }

@@ -177,6 +177,9 @@ impl Replica {
                 Step::Effect { key, is_concurrent, overwrites } => {
                     if *overwrites {
                         self.repair.queue.on_overwrite(key, &mut cx.out.records);
+                        if cx.settings.has_memcached() && !is_concurrent {
+                            self.repair.queue.on_latest_item(key, cx);
+                        }
                     }
                     cx.waiters.touch(key);
                     // Another shard of this node may have changed the functions before.

@@ -108,6 +108,7 @@ impl Round {
     }
 
     fn plan_next_exchange(&mut self, connection: &Connection, clock: (&mut Tokens, u64), out: &mut Vec<u8>) {
+        let serves_calls = !self.changed.is_empty() || !self.calls.is_empty();
         if self.changed.is_empty() && !self.counts_flushes {
             self.plan_calls(connection, clock);
         }
@@ -116,6 +117,8 @@ impl Round {
         }
         if std::mem::take(&mut self.counts_flushes) {
             self.next.add(Awaited::Flushes).extend(SERVER_QUESTIONS[0]);
+        } else if serves_calls {
+            self.next.check(&connection.positions);
         }
         if !self.next.awaited.is_empty() {
             self.send(out);
@@ -200,6 +203,8 @@ impl Round {
     fn on_positions(&mut self, reply: &[u8], Connection { positions, .. }: &mut Connection) {
         let found = || Words::of(reply).find_map(|word| unsigned(word.strip_prefix(b"cas=")?));
         match reply.get(..2).unwrap_or_default() {
+            // The write before this check has failed.
+            _ if positions.token.is_none() => return,
             b"HD" => return,
             b"ME" if found() == positions.token => return,
             b"NF" | b"EN" => self.counts_flushes = true,
