@@ -25,6 +25,8 @@ struct Loss {
 struct Episode {
     /// Every replica has the writes that were acknowledged before this time.
     settled: u64,
+    /// The cluster had recovered from the previous episode at this time.
+    began: u64,
     losses: Vec<Loss>,
     /// The racks in which a datastore has lost its marker.
     unmarked: BTreeSet<usize>,
@@ -48,8 +50,8 @@ impl Losses {
         Losses { racks, episodes: Vec::new() }
     }
 
-    pub fn begin_episode(&mut self, settled: u64) {
-        self.episodes.push(Episode { settled, losses: Vec::new(), unmarked: BTreeSet::new() });
+    pub fn begin_episode(&mut self, settled: u64, began: u64) {
+        self.episodes.push(Episode { settled, began, losses: Vec::new(), unmarked: BTreeSet::new() });
     }
 
     pub fn record(&mut self, node: usize, lost: Lost, world: &World) {
@@ -111,6 +113,11 @@ impl Losses {
             is_concerned.then(|| near().map(|loss| loss.rack).collect::<BTreeSet<_>>().len())
         };
         self.episodes.iter().filter_map(racks).max().unwrap_or(0)
+    }
+
+    /// Returns the start of the episode from which the cluster has not recovered at this time.
+    pub fn episode_start(&self, time: u64) -> u64 {
+        self.episodes.iter().map(|episode| episode.began).rfind(|began| *began <= time).unwrap_or(0)
     }
 
     pub fn is_only_rack(&self, rack: usize) -> bool {

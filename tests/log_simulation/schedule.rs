@@ -144,10 +144,11 @@ impl Run {
             return Err(self.stuck("the replicas do not become ready"));
         }
         self.timeline.on_settled();
+        let began = self.world.now;
         self.run(600)?;
         let settled = self.world.now.saturating_sub(if self.features.has_delays() { 3000 } else { 300 });
         self.reports.collect(&self.world);
-        self.losses.begin_episode(settled);
+        self.losses.begin_episode(settled, began);
         Ok(settled)
     }
 

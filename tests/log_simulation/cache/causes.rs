@@ -5,6 +5,7 @@
 //! | a deadline is near or has passed | any miss |
 //! | a value is too large for a rack, or a memcached has had no room | any miss |
 //! | a majority of a datacenter has lost logs or items in one episode | any miss, but no difference between the racks |
+//! | such a majority has lost its logs, and the key is first used before the cluster has recovered | the same |
 //! | the logs are small, and one is lost, or two replicas have written the key during faults | the same |
 //! | one eviction | a miss of a request that does not need the value |
 //! | evictions in two racks, during the request, at `dc_one`, or beside another fault | any miss |
@@ -25,6 +26,8 @@ const EARLY: u64 = 3000;
 const LATE: u64 = 2000;
 /// Without a fault, a write reaches all replicas within this time.
 pub const DELIVERY: u64 = 1000;
+/// A memcached that was flushed directly stays empty for five seconds, and is rebuilt within two more.
+const REFILL: u64 = 7000;
 
 pub struct Causes<'a> {
     pub run: &'a Run,
@@ -82,7 +85,9 @@ impl Causes<'_> {
     pub fn may_miss(&self, request: &Request) -> bool {
         let (losses, time) = (&self.run.losses, request.ended);
         let has_lost_majority = |datacenter| {
-            2 * losses.most_racks(datacenter, self.first_use()..=time, |_| true) > losses.racks_of(datacenter)
+            // Writes without a log have no stamps. Until the replicas have met, each new item may be older than one of them.
+            let logs = losses.most_racks(datacenter, losses.episode_start(self.first_use())..=time, |lost| lost.log);
+            2 * logs.max(losses.most_racks(datacenter, self.first_use()..=time, |_| true)) > losses.racks_of(datacenter)
         };
         self.may_be_dropped(time)
             || self.meets_eviction(request)
@@ -111,11 +116,14 @@ impl Causes<'_> {
         let meets_update = |at: &u64| {
             self.key.history.iter().any(|one| one.verb.needs_value() && (one.began..=one.ended).contains(at))
         };
+        let follows_flush = |at: &u64| {
+            self.run.injected.iter().any(|one| one.fault == Fault::FlushKeys && (one.at..one.at + REFILL).contains(at))
+        };
         // The leader believes the first replica that it asks.
         racks >= self.run.losses.racks_of(self.datacenter(request)).min(2)
             || evictions().any(|(at, _)| {
                 let is_searched = request.verb.needs_value() && self.level != Level::One;
-                !is_searched || meets_update(at) || !self.is_calm(*at, request.ended)
+                !is_searched || meets_update(at) || follows_flush(at) || !self.is_calm(*at, request.ended)
             })
     }
 
