@@ -183,9 +183,9 @@ impl Replica {
             }
             Message::Page(page) => self.repair.on_page(&mut self.state, &mut self.feed, *page, cx),
             Message::Scan { ref cursor, .. } if *cursor == START => self.audit.hold_scan(from, message, cx.now),
-            Message::WantSample { id, class, cursor } => self.audit.samples.serve(from, id, class, cursor, cx.now),
+            Message::WantSample { id, class, cursor } => self.audit.samples.serve(from, id, class, cursor, cx),
             Message::Sample(sample) => self.audit.on_sample(sample, cx.now),
-            Message::Want { .. } | Message::Scan { .. } => self.repair.server.add(from, message, cx.now),
+            Message::Want { .. } | Message::Scan { .. } => self.repair.server.add(from, message, cx),
             Message::Images { id, images, taken } => {
                 let is_long_transfer = self.repair.on_images(&self.state, from, id, images, taken, cx);
                 if is_long_transfer {

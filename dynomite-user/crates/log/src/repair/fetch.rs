@@ -23,7 +23,7 @@ use crate::transport::feed::Feed;
 use crate::transport::message::{Content, Image, Message};
 use crate::transport::peers::HEARD_FOR;
 use crate::transport::portion::Portion;
-use crate::transport::pull::{ANSWER_TIMEOUT, Pending, Pull};
+use crate::transport::pull::{ANSWER_TIMEOUT, Pending, Pull, is_awaited};
 use crate::transport::view::View;
 
 /// A request to another datacenter must fill a long round trip. Its reply comes in parts.
@@ -110,7 +110,7 @@ impl Fetcher {
             self.turn += 1;
             self.has_timed_out = true;
         }
-        self.replies.retain(|reply| view.now.since(reply.at) < ANSWER_TIMEOUT);
+        self.replies.retain(|reply| is_awaited(reply.at, view));
     }
 
     /// Returns the replicas in the order in which they are asked. A pending request gives way only to a better one.

@@ -15,7 +15,7 @@ use crate::model::position::{NodeId, Vector};
 use crate::model::trouble::Trouble;
 use crate::state::ReplicaState;
 use crate::transport::message::{Image, Message};
-use crate::transport::pull::ANSWER_TIMEOUT;
+use crate::transport::pull::is_awaited;
 use crate::transport::view::View;
 
 /// One batch reads so many keys of a `Want`.
@@ -69,13 +69,13 @@ impl Server {
     }
 
     /// The peer's other requests stay. One that it has given up may come through a relay, after the current one.
-    pub fn add(&mut self, peer: NodeId, message: Message, since: Moment) {
-        self.expire(since);
-        self.0.push_back(Waiting { peer, message, since, given_bytes: 0 });
+    pub fn add(&mut self, peer: NodeId, message: Message, view: &View) {
+        self.expire(view);
+        self.0.push_back(Waiting { peer, message, since: view.now, given_bytes: 0 });
     }
 
-    fn expire(&mut self, now: Moment) {
-        self.0.retain(|waiting| now.since(waiting.since) < ANSWER_TIMEOUT);
+    fn expire(&mut self, view: &View) {
+        self.0.retain(|waiting| is_awaited(waiting.since, view));
     }
 
     /// A part of a `Want` is answered with these values. Returns true if its rest is dropped.
@@ -109,7 +109,7 @@ impl Repair {
         batch: &mut Batch,
         view: &View,
     ) -> Vec<Served> {
-        self.server.expire(view.now);
+        self.server.expire(view);
         let mut served = Vec::new();
         let mut rests = Vec::new();
         while let Some(at) = self.next_request(state, reach)
@@ -215,12 +215,17 @@ impl Repair {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transport::pull::ANSWER_TIMEOUT;
 
     #[test]
     fn a_request_waits_until_its_timeout_whichever_comes_after_it() {
         let mut server = Server::default();
         for (id, at, waiting) in [(2, Moment(0), 1), (1, Moment(1), 2), (3, Moment(0) + ANSWER_TIMEOUT, 2)] {
-            server.add(NodeId(1), Message::Want { id, keys: Vec::new(), after: Vector::default() }, at);
+            server.add(
+                NodeId(1),
+                Message::Want { id, keys: Vec::new(), after: Vector::default() },
+                &View { now: at, ..View::default() },
+            );
             assert_eq!(server.0.len(), waiting, "request {id}");
         }
     }

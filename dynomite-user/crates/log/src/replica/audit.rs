@@ -331,7 +331,7 @@ impl Audit {
     }
 
     fn release_scans(&mut self, server: &mut Server, view: &View) {
-        self.scans.drain(..).for_each(|(from, scan)| server.add(from, scan, view.now));
+        self.scans.drain(..).for_each(|(from, scan)| server.add(from, scan, view));
     }
 
     /// Adds the reads that follow the entries of a batch.

@@ -1,4 +1,4 @@
-//! A writer or a datastore is silent while it copies a large value. So such a value extends every time limit of the log,
+//! A writer or a datastore is silent while it copies a large value. So such a value extends the limits of silence,
 //! at each node that has heard of it. The extension then fades, because the same value is soon read, copied or written again.
 
 use std::time::Duration;

@@ -10,6 +10,11 @@ use crate::transport::view::View;
 /// The usual timeout.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Returns true while a request or a reply from this moment is of use. Afterwards the request is repeated.
+pub fn is_awaited(since: Moment, view: &View) -> bool {
+    view.now.since(since) < view.extended(ANSWER_TIMEOUT)
+}
+
 #[derive(Clone, Copy)]
 pub struct Pending<Cursor> {
     pub peer: NodeId,

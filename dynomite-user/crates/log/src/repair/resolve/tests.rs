@@ -60,6 +60,7 @@ fn remotes() -> Vec<Remote> {
     let all = vary(vec![first], &troubles, |one, trouble| Remote { trouble, ..one });
     let all = vary(all, &PRESENCES[..4], |one, presence| Remote { presence, ..one });
     let all = vary(all, &[false, true], |one, has_late_extension| Remote { has_late_extension, ..one });
+    let all = vary(all, &[false, true], |one, may_lack_overwrite| Remote { may_lack_overwrite, ..one });
     vary(all, &[None, Some(0), Some(2)], |one, ends_with| Remote { ends_with, ..one })
 }
 

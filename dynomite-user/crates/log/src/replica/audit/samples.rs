@@ -18,7 +18,7 @@ use crate::replica::batches::flight::Flight;
 use crate::state::ReplicaState;
 use crate::state::phase::Phase;
 use crate::transport::message::{Message, Sample};
-use crate::transport::pull::ANSWER_TIMEOUT;
+use crate::transport::pull::is_awaited;
 use crate::transport::view::View;
 
 /// The number of keys that one step asks for in each database, and that its answer has at most.
@@ -52,9 +52,9 @@ impl Samples {
     }
 
     /// The replica's other questions stay until their timeout, for the same reason as in `Server::add`.
-    pub fn serve(&mut self, to: NodeId, id: u64, class: Class, cursor: Bytes, now: Moment) {
-        self.0.retain(|lookup| now.since(lookup.since) < ANSWER_TIMEOUT);
-        self.0.push(Lookup { to, id, class, cursor, since: now, step: Step::Due });
+    pub fn serve(&mut self, to: NodeId, id: u64, class: Class, cursor: Bytes, view: &View) {
+        self.0.retain(|lookup| is_awaited(lookup.since, view));
+        self.0.push(Lookup { to, id, class, cursor, since: view.now, step: Step::Due });
     }
 
     /// Returns true if the next batch makes an answer, which has the counts of that moment.

@@ -95,7 +95,7 @@ impl Replica {
                 let end = self.repair.server.on_given(peer, id, &images).then(Vec::new);
                 for images in [images].into_iter().chain(end) {
                     let reply = Message::Images { id, images, taken: self.state.reached(&flight.applied) };
-                    self.held.send_when_committed(&self.state, peer, reply, cx.now + ANSWER_TIMEOUT, cx);
+                    self.held.send_when_committed(&self.state, peer, reply, cx.now + cx.extended(ANSWER_TIMEOUT), cx);
                 }
             }
             Reading::Served(Served::Keys { peer, id, scan }) => {

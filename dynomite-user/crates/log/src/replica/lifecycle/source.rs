@@ -167,7 +167,7 @@ impl Replica {
         self.state.phase.go_on_seeking(true, view);
         // A replica that has just returned may have the entries as proposals, which its election commits.
         self.state.is_furthest_ahead(view)
-            && self.state.phase.go_on_as_best(best_since, view) >= SUPPLY_TIME
+            && self.state.phase.go_on_as_best(best_since, view) >= view.extended(SUPPLY_TIME)
             && !self.is_busy()
     }
 
@@ -214,7 +214,9 @@ impl Replica {
         let unheard: Vec<NodeId> = scores.iter().filter(|(score, _)| score.is_none()).map(|(_, id)| *id).collect();
         let is_best = scores.iter().rev().max_by_key(|(score, _)| *score).is_some_and(|(_, id)| *id == cx.id);
         let wait = if unheard.is_empty() {
-            (is_best && is_witnessed).then_some(if is_new || scores.len() == 1 { Duration::ZERO } else { BEST_TIME })
+            // A large value keeps the reports current for longer.
+            let time = if is_new || scores.len() == 1 { Duration::ZERO } else { cx.extended(BEST_TIME) };
+            (is_best && is_witnessed).then_some(time)
         } else if is_new && self.state.log.logged().is_empty() {
             (is_first_heard && has_waited).then_some(Duration::ZERO)
         } else if is_best && cx.is_willing {
