@@ -238,6 +238,9 @@ struct Args {
     /// Print the faults, and the log lines of the writers
     #[arg(long)]
     verbose: bool,
+    /// With --verbose, also print each change of a role, a phase and a repair
+    #[arg(long)]
+    trace: bool,
     /// With --verbose, also print the commands on this key that datastores execute
     #[arg(long)]
     key: Option<String>,
@@ -288,7 +291,8 @@ fn print_scale() -> ExitCode {
 fn main() -> ExitCode {
     let args = Args::parse();
     if args.verbose {
-        tracing_subscriber::fmt().without_time().with_target(false).with_level(false).init();
+        let level = if args.trace { tracing::Level::TRACE } else { tracing::Level::INFO };
+        tracing_subscriber::fmt().with_max_level(level).without_time().with_target(false).with_level(false).init();
     }
     args.key.iter().for_each(|key| _ = datastore::TRACED.set(key.clone()));
     if args.scale {
