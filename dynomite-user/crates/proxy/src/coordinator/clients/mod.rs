@@ -189,7 +189,7 @@ impl Coordinator {
         self.sentinel.forget(client);
         let Some(mut gone) = self.clients.get_mut(client.0 as usize).and_then(Option::take) else { return };
         self.caches.disconnect(gone.session.id());
-        self.turns.end(gone.turn, gone.since);
+        self.turns.end(gone.turn);
         if gone.requester == Requester::Client {
             self.control.clients.roster().remove(&gone.session.id());
             self.stats.add(Stat::client_dropped_requests, gone.reply_queue.len() as u64);

@@ -18,8 +18,9 @@ use crate::coordinator::{Admission, ClientId, Coordinator, Effects};
 
 /// The time of a turn aims at this part of the time limit.
 const TIMEOUT_DIVISOR: u32 = 8;
-/// A turn may also take so many times as long as one without a queue, up to a quarter of the time limit.
+/// A turn may also take so many times as long as one without a queue, up to this part of the time limit.
 const SLOWDOWN: u32 = 3;
+const SLOWDOWN_DIVISOR: u32 = 4;
 /// So many clients go on while the cost of their requests is unknown.
 const FIRST_TURNS: usize = 8;
 /// With fewer turns the datastore would be idle between two requests.
@@ -69,8 +70,8 @@ struct Queue {
 #[derive(Default)]
 pub(crate) struct Turns {
     queues: Vec<Queue>,
-    /// A waiting client may be able to go on since then.
-    due_at: Option<Moment>,
+    /// A waiting client may be able to go on.
+    is_due: bool,
 }
 
 impl Turn {
@@ -86,6 +87,11 @@ impl Queue {
         self.limit.saturating_sub(self.running)
     }
 
+    /// Returns the time without a success after which the replicas may be down.
+    fn outage_time(&self) -> Duration {
+        self.timeout / 2
+    }
+
     /// Sets the limit by the time that one of so many turns has taken.
     fn on_reply(&mut self, turns: usize, took: Duration, is_error: bool, now: Moment) {
         if !is_error {
@@ -95,20 +101,21 @@ impl Queue {
             }
         }
         // Fewer turns do not shorten a request that is slow by itself, and would only leave the replicas idle.
-        let aim = (SLOWDOWN * self.without_queue).clamp(self.timeout / TIMEOUT_DIVISOR, self.timeout / 4);
+        let aim =
+            (SLOWDOWN * self.without_queue).clamp(self.timeout / TIMEOUT_DIVISOR, self.timeout / SLOWDOWN_DIVISOR);
         let by_time = (turns as u128 * aim.as_micros() / took.as_micros().max(1)) as usize;
         let limit = by_time.clamp(TURNS_MIN, FIRST_TURNS.max(GROWTH * turns));
         if limit >= self.limit || took > aim || now.since(self.limited_at) >= MEMORY {
             (self.limit, self.limited_at) = (limit, now);
         }
-        let is_outage = took.min(now.since(self.succeeded_at)) > self.timeout / 2;
+        let is_outage = took.min(now.since(self.succeeded_at)) > self.outage_time();
         self.has_failed |= is_outage && !self.waiting.is_empty();
     }
 }
 
 impl Turns {
     pub fn wakes_at(&self) -> Option<Moment> {
-        self.due_at
+        self.is_due.then_some(Moment(0))
     }
 
     fn queue(&mut self, QueueId(index): QueueId) -> &mut Queue {
@@ -118,13 +125,13 @@ impl Turns {
         &mut self.queues[index]
     }
 
-    /// Ends a client's turn if it has one. `now` may be any earlier time.
-    pub fn end(&mut self, turn: Turn, now: Moment) {
+    /// Ends a client's turn if it has one.
+    pub fn end(&mut self, turn: Turn) {
         let Turn::Running { queue, .. } = turn else { return };
         let queue = self.queue(queue);
         queue.running -= 1;
         if !queue.waiting.is_empty() {
-            self.due_at = Some(now);
+            self.is_due = true;
         }
     }
 
@@ -133,7 +140,7 @@ impl Turns {
         if let Turn::Running { queue, turns, .. } = turn {
             self.queue(queue).on_reply(turns, took, is_error, now);
         }
-        self.end(turn, now);
+        self.end(turn);
     }
 }
 
@@ -205,7 +212,7 @@ impl Coordinator {
 
     /// Resumes the waiting clients for which there is room. A called client holds no room, because it may not be read soon.
     pub(crate) fn call_waiting_clients(&mut self, now: Moment, effects: &mut impl Effects) {
-        if self.turns.due_at.take().is_none() {
+        if !std::mem::take(&mut self.turns.is_due) {
             return;
         }
         for queue in &mut self.turns.queues {
@@ -215,12 +222,12 @@ impl Coordinator {
                     && let Turn::Waiting(since) = state.turn
                 {
                     // In an outage each turn would take the whole time limit.
-                    if has_failed && now.since(since) >= queue.timeout / 2 {
+                    if has_failed && now.since(since) >= queue.outage_time() {
                         state.turn = Turn::Refused;
                     } else if room > 0 {
                         state.turn = Turn::Called;
                         room -= 1;
-                        self.turns.due_at = Some(now);
+                        self.turns.is_due = true;
                     } else {
                         break;
                     }
