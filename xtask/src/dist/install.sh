@@ -22,6 +22,7 @@ cp "$tarball" "$place/system/tmp/package"
 sed -n '/^## Other distributions/,/^## /p' docs/install.md | sed -n '/^```/,/^```/p' | grep -v -e '^```' -e '^systemctl' > "$place/system/tmp/package/steps"
 # The same as a newer version.
 dpkg-deb -R "$package" "$place/newer"
+diff -r docs "$place/newer/usr/share/doc/dynomite/docs" || fail "the package lacks a part of the manual"
 sed -i 's/^Version: .*/&+newer/' "$place/newer/DEBIAN/control"
 dpkg-deb -Zgzip -z1 -b "$place/newer" "$place/system/tmp/package/second.deb" > /dev/null
 ip link set lo up
