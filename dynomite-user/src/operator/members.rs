@@ -112,6 +112,10 @@ pub async fn until_left(flags: Flags, (host, port, _): Target<'_>) -> ExitCode {
                     say(flags, "Some members still list the node. First run `dynomite admin check` at a member.");
                 }
                 say(flags, "The node has left. Stop it, and disable its service.");
+                say(
+                    flags,
+                    "It joins again at its next start, unless you run `dynomite admin remove HOST` at a member.",
+                );
                 return ExitCode::SUCCESS;
             }
             Ok((state, has_job)) if state == "LEAVING" || has_job => was_idle = false,

@@ -91,6 +91,8 @@ fn follow(plan: &mut Plan, ring: &Ring) {
         } else if ring.removals.stamp_of(&format!("{}:{PEER_PORT}", node.host)) > plan.last_removal {
             say!("The cluster has removed {}.", node.host);
             continue;
+        } else {
+            say!("{0} is not a member now. If it will not join, run init with --remove {0}.", node.host);
         }
         plan.nodes.push(node);
     }
