@@ -279,7 +279,7 @@ impl Service for Reloader {
         let profile = self.control.members.verifier.profile();
         let options = [
             ("state_directory", !profile.has_directory),
-            // `init` leaves the choice to the nodes of a memcached, which may be too old for the log.
+            // `init --set data_store=1` leaves the choice to the nodes of a memcached, which may be too old for the log.
             ("replication", !profile.is_log_required && self.cluster.config.protocol == Protocol::Resp),
             ("cluster_name", profile.cluster_name.is_none()),
         ];

@@ -18,7 +18,7 @@ use anyhow::{Context as _, bail, ensure};
 use dynomite_base::hex;
 use dynomite_cluster::seeds::list;
 
-use self::plan::{Bind, EVICTION, FORMAT, Plan, PlannedNode, Start, Workload};
+use self::plan::{Bind, Datastore, EVICTION, FORMAT, Plan, PlannedNode, Start, Workload};
 use self::secrets::{Rotation, RotationStep, Secrets};
 use super::say;
 use crate::admin::status;
@@ -39,6 +39,9 @@ pub struct Args {
     /// Create a password for clients and datastores
     #[arg(long)]
     password: bool,
+    /// The kind of the datastores [default: redis]
+    #[arg(long, value_enum)]
+    datastore: Option<Datastore>,
     /// The use of the cluster [default: store]
     #[arg(long, value_enum)]
     workload: Option<Workload>,
@@ -57,13 +60,13 @@ pub struct Args {
     /// Write the files of a new host that takes the rack and the range of a lost one
     #[arg(long, value_name = "OLD=NEW")]
     replace: Vec<String>,
-    /// Forget hosts, a DATACENTER/RACK or a datacenter that never joined, or that left by `admin leave`
+    /// Forget hosts, a DATACENTER/RACK or a datacenter that the cluster neither has nor has removed
     #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
     remove: Vec<String>,
     /// Renew the nodes' certificates, or take the next step of a new password or CA
     #[arg(long, value_enum)]
     rotate: Option<Rotation>,
-    /// For --rotate: write nothing unless this step is the next one
+    /// For --rotate: write nothing unless this step is possible now
     #[arg(long, value_enum, requires = "rotate")]
     step: Option<RotationStep>,
     /// Do not ask the running nodes for their ring, or whether --rotate or --replace is the right step
@@ -89,10 +92,11 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         Some(plan) => {
             let is_same = (!args.tls || plan.tls)
                 && (!args.password || plan.password)
+                && args.datastore.is_none_or(|kind| (kind == Datastore::Memcached) == plan.has_memcached())
                 && args.workload.is_none_or(|workload| workload == plan.workload);
             ensure!(
                 is_same && args.name.as_ref().is_none_or(|name| *name == plan.name),
-                "--tls, --password, --workload and --name cannot change the cluster in {}",
+                "--tls, --password, --datastore, --workload and --name cannot change the cluster in {}",
                 root.display()
             );
             plan.clone()
@@ -127,7 +131,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let known = plan.nodes.len();
     plan.add(&args.racks)?;
     if before.is_none() {
-        plan.choose_defaults();
+        plan.choose_defaults(args.datastore);
     }
     ensure!(!plan.nodes.is_empty(), "a cluster needs hosts, such as dc1/rack1=10.0.1.1,10.0.1.2");
     let has_new_hosts = plan.nodes.len() > known || !replaced.is_empty();
@@ -142,11 +146,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 
     let (mut secrets, mut texts) =
         (if before.is_none() { Secrets::create(&plan)? } else { Secrets::read(&plan, &root) }, Texts::new());
-    if let Some((what, step)) = args.rotate.zip(args.step) {
-        let next = secrets.next_step(what, &plan);
-        ensure!(step == next, "nothing was written, because the next step is {}, not {}", next.name(), step.name());
-    }
-    let rotate = |what| secrets.rotate(what, &mut plan, (&root, args.force), &mut texts);
+    let rotate = |what| secrets.rotate((what, args.step), &mut plan, (&root, args.force), &mut texts);
     let next_steps = args.rotate.map(rotate).transpose()?;
     for node in plan.nodes.iter().filter(|_| is_change && !options.is_empty()) {
         texts.push(edit::configuration(&plan, node, &options, &root)?);
@@ -269,6 +269,7 @@ fn new_plan(args: &Args, root: &Path) -> anyhow::Result<Plan> {
         }
     };
     let workload = args.workload.unwrap_or_default();
+    let memcached = (args.datastore == Some(Datastore::Memcached)).then(|| ("data_store".to_owned(), "1".to_owned()));
     Ok(Plan {
         format: FORMAT,
         name,
@@ -277,6 +278,7 @@ fn new_plan(args: &Args, root: &Path) -> anyhow::Result<Plan> {
         admin_token: true,
         bind: Bind::Ipv4,
         workload,
+        options: memcached.into_iter().collect(),
         ..Plan::default()
     })
 }

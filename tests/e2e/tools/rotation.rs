@@ -156,6 +156,26 @@ fn a_named_step_is_taken_only_when_it_is_the_next_one() {
 }
 
 #[test]
+fn a_rotation_can_be_cancelled_only_after_its_first_step() {
+    let root = tempfile::tempdir().unwrap();
+    let site = Site::new(root.path().join("c"));
+    let host = site.init(1)[0].0;
+    for (what, file) in [("password", "password"), ("ca", "ca.crt")] {
+        let rotate = |step: &str, code| site.init_with(&format!("--force --rotate {what}{step}"), code);
+        let files = || [site.read(file), site.read(&format!("{host}/{file}"))];
+        let before = files();
+        rotate("", 0);
+        assert_ne!(files(), before);
+        rotate(" --step cancel", 0);
+        assert_eq!(files(), before);
+        assert!(rotate(" --step cancel", 1).contains("the next step is begin"));
+        rotate(" --step begin", 0);
+        rotate("", 0);
+        assert!(rotate(" --step cancel", 1).contains("nothing was written"));
+    }
+}
+
+#[test]
 fn a_password_of_the_default_user_in_the_acl_file_stops_a_rotation() {
     let root = tempfile::tempdir().unwrap();
     let (mut site, acl) = (Site::new(root.path().join("c")), root.path().join("users.acl"));

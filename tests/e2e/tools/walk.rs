@@ -60,6 +60,7 @@ fn init_keeps_what_it_has_written_and_writes_nothing_after_an_error() {
     init("d/r1=a d/r2=b --password", 0);
     assert_eq!(fs::metadata(cluster.join("a/password")).unwrap().permissions().mode() & 0o777, 0o600);
     fs::write(cluster.join("a/dynomite.yml"), "edited").unwrap();
+    assert!(init("d/r1=c --datastore memcached", 1).contains("cannot change the cluster"));
     assert!(init("d/r1=c --tls", 1).contains("cannot change the cluster"));
     assert!(init("d/r1=a d/r2=b", 0).contains("nothing was written"));
     assert!(init("d/r1=c", 0).contains("c/dynomite.yml"));
@@ -78,6 +79,8 @@ fn a_new_cluster_with_several_racks_requires_the_log_and_added_hosts_follow_thei
         ("d/r1=a e/r1=b --set replication=auto", Some("replication: auto")),
         ("d/r1=a,b", None),
         ("d/r1=a d/r2=b --set data_store=1", None),
+        ("d/r1=a d/r2=b --datastore memcached", Some("replication: log")),
+        ("d/r1=a,b --datastore memcached", None),
         ("d/r1=a d/r2=b --set read_repairs_enabled=true", None),
     ] {
         let root = tempfile::tempdir().unwrap();
@@ -86,7 +89,9 @@ fn a_new_cluster_with_several_racks_requires_the_log_and_added_hosts_follow_thei
         }
         for file in ["a", "c"].map(|host| fs::read_to_string(root.path().join(host).join("dynomite.yml")).unwrap()) {
             assert_eq!(file.lines().map(str::trim).find(|line| line.starts_with("replication")), line, "{first}");
-            assert_eq!(file.contains("strict_script_keys: true"), !first.contains("data_store=1"), "{file}");
+            let has_memcached = first.contains("data_store=1") || first.contains("memcached");
+            assert_eq!(file.contains("data_store: 1"), has_memcached, "{file}");
+            assert_eq!(file.contains("strict_script_keys: true"), !has_memcached, "{file}");
         }
     }
 }

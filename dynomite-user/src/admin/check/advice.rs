@@ -34,7 +34,7 @@ pub fn for_certificate(member: &MemberRow) -> &'static str {
     if is_pod(member) {
         "renew the certificate in its Secret"
     } else {
-        "replace the files; `dynomite init DIRECTORY --rotate certificates` or `--rotate ca` writes new ones"
+        "replace the files; `dynomite init DIRECTORY --rotate certificates` or `--rotate ca --step begin` writes new ones"
     }
 }
 

@@ -77,6 +77,14 @@ impl Workload {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Datastore {
+    /// Redis 7.0 or later, or Valkey
+    Redis,
+    /// memcached 1.6.27 or later
+    Memcached,
+}
+
 /// Where a host with a name listens. Debian and Ubuntu resolve a host's own name to 127.0.1.1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
@@ -304,14 +312,16 @@ impl Plan {
     }
 
     /// Gives a new cluster the options that must not change an existing one. Later nodes get the options of the first ones.
-    pub fn choose_defaults(&mut self) {
+    pub fn choose_defaults(&mut self, datastore: Option<Datastore>) {
         // The option may have any of the spellings of a flag.
         let first = self
             .nodes
             .first()
             .and_then(|node| config::check(&self.configuration(node, Start::AtOnce, Path::new("/"))).ok());
         let repairs_reads = first.is_some_and(|first| first.config.read_repairs_enabled);
-        if self.racks().len() > 1 && !self.has_memcached() && !repairs_reads {
+        // Scripts for releases up to 0.3.0 use `--set data_store=1`, also for a memcached that is too old for the log.
+        let supports_log = datastore == Some(Datastore::Memcached) || !self.has_memcached();
+        if self.racks().len() > 1 && supports_log && !repairs_reads {
             self.options.entry("replication".to_owned()).or_insert_with(|| "log".to_owned());
         }
         self.options.entry("protect_key_names".to_owned()).or_insert_with(|| "true".to_owned());

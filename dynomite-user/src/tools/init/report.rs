@@ -69,7 +69,7 @@ pub fn new_hosts(plan: &Plan, new: &[&PlannedNode], before: Option<&Plan>, direc
     if !new.iter().all(|node| node.is_local()) {
         say!("Copy each new node's files to /etc/dynomite of its host, readable by the user dynomite.");
     }
-    if plan.has_memcached() && before.is_some() {
+    if plan.has_memcached() && before.is_some() && plan.options.get("replication").is_none_or(|mode| mode != "log") {
         say!("If `admin status` shows no log, start one new host at a time, and finish its `dynomite admin join`.");
     }
     let password = match plan.password {

@@ -49,14 +49,17 @@ pub enum RotationStep {
     Issue,
     /// The nodes no longer accept the old password or CA
     Finish,
+    /// Undo `begin`: the nodes accept only the old password or CA again
+    Cancel,
 }
 
 impl RotationStep {
-    pub fn name(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             RotationStep::Begin => "begin",
             RotationStep::Issue => "issue",
             RotationStep::Finish => "finish",
+            RotationStep::Cancel => "cancel",
         }
     }
 }
@@ -114,9 +117,13 @@ impl Secrets {
     /// Gives a file the content of another one, which is deleted.
     fn promote(&mut self, next: &'static str, name: &'static str) -> anyhow::Result<()> {
         self.set(name, self.get(next)?);
-        self.changed.push((next.into(), String::new()));
-        self.files.remove(next);
+        self.delete(next);
         Ok(())
+    }
+
+    fn delete(&mut self, name: &'static str) {
+        self.changed.push((name.into(), String::new()));
+        self.files.remove(name);
     }
 
     fn authority(&self, key: &str) -> anyhow::Result<Authority> {
@@ -146,7 +153,7 @@ impl Secrets {
         Ok(files)
     }
 
-    pub fn next_step(&self, what: Rotation, plan: &Plan) -> RotationStep {
+    fn next_step(&self, what: Rotation, plan: &Plan) -> RotationStep {
         match what {
             Rotation::Certificates => RotationStep::Issue,
             Rotation::Password if self.files.contains_key(NEXT_PASSWORD) => RotationStep::Finish,
@@ -156,10 +163,25 @@ impl Secrets {
         }
     }
 
-    /// Takes the next step, and adds the nodes' changed files to `texts`. Returns what the operator does next.
+    /// Returns the step to take. Without a named one that is the next step, on which scripts for release 0.3.0 rely.
+    fn choose_step(&self, what: Rotation, named: Option<RotationStep>, plan: &Plan) -> anyhow::Result<RotationStep> {
+        let next = self.next_step(what, plan);
+        let step = named.unwrap_or(next);
+        let follows_begin =
+            matches!((what, next), (Rotation::Password, RotationStep::Finish) | (Rotation::Ca, RotationStep::Issue));
+        ensure!(
+            step == next || step == RotationStep::Cancel && follows_begin,
+            "nothing was written, because the next step is {}, not {}",
+            next.name(),
+            step.name()
+        );
+        Ok(step)
+    }
+
+    /// Takes a step, and adds the nodes' changed files to `texts`. Returns what the operator does next.
     pub fn rotate(
         &mut self,
-        what: Rotation,
+        (what, named): (Rotation, Option<RotationStep>),
         plan: &mut Plan,
         (root, is_forced): (&Path, bool),
         texts: &mut Texts,
@@ -172,7 +194,7 @@ impl Secrets {
         let require = |state: &str, is_met: &dyn Fn(&api::Credentials) -> bool| {
             if is_forced { Ok(()) } else { ask_nodes(&nodes, root, (what, state), is_met) }
         };
-        let (files, text): (&[&str], String) = match (what, self.next_step(what, plan)) {
+        let (files, text): (&[&str], String) = match (what, self.choose_step(what, named, plan)?) {
             (Rotation::Certificates, _) => (&["node.crt", "node.key"], "The nodes have new certificates.".to_owned()),
             (Rotation::Password, RotationStep::Begin) => {
                 require("finished the last rotation, or cannot rotate passwords", &|node| node.passwords == 1)?;
@@ -185,6 +207,10 @@ impl Secrets {
                         new.display()
                     ),
                 )
+            }
+            (Rotation::Password, RotationStep::Cancel) => {
+                self.delete(NEXT_PASSWORD);
+                (&[PASSWORD], "The rotation is cancelled: only the old password works.".to_owned())
             }
             (Rotation::Password, _) => {
                 require("got the new password", &|node| node.passwords == 2)?;
@@ -204,6 +230,12 @@ impl Secrets {
                 self.set(CA, certificate);
                 plan.trusts_old_ca = false;
                 (&[CA], "Step 3 of 3: the nodes trust only the new CA.".to_owned())
+            }
+            (Rotation::Ca, RotationStep::Cancel) => {
+                let (all, new) = (self.get(CA)?, self.authority(NEXT_CA_KEY)?.certificate);
+                self.set(CA, all.replace(&new, ""));
+                self.delete(NEXT_CA_KEY);
+                (&[CA], "The rotation is cancelled: the nodes no longer trust the new CA.".to_owned())
             }
             (Rotation::Ca, RotationStep::Begin) => {
                 let created = authority::create(&plan.name)?;
