@@ -1,5 +1,9 @@
 //! Runs the commands of the manual as a reader would.
+//!
+//! A tutorial runs as a whole page. Any other procedure has a script in `manual/`, which prepares its situation and
+//! checks the result. In such a script, the line `#> PAGE, TITLE, N` stands for block N of that section.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -7,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use dynomite_tests::datastore::newer_memcached;
 use dynomite_tests::need;
 use dynomite_tests::node::dynomite;
 use dynomite_tests::process::Process;
@@ -15,29 +20,55 @@ pub fn file(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }
 
-/// Returns a page as a script: its `sh` blocks as they are, and its `console` blocks with a check of each output.
-fn script(page: &str) -> String {
-    let (text, mut script) = (fs::read_to_string(file(page)).expect(page), String::new());
+fn read(path: &str) -> String {
+    fs::read_to_string(file(path)).expect(path)
+}
+
+/// Returns a script for each block: an `sh` block as it is, and a `console` block with a check of each output.
+fn blocks(text: &str) -> Vec<String> {
+    let mut scripts = Vec::new();
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
         let Some((indent, language)) = line.split_once("```") else { continue };
         let block = lines.by_ref().take_while(|line| line.trim() != "```");
         let block = block.fold(String::new(), |block, line| block + "\n" + line.strip_prefix(indent).unwrap_or(line));
         match language {
-            "sh" => script += &block,
+            "sh" => scripts.push(block),
             "console" => {
+                let mut script = String::new();
                 for step in block.split("\n$ ").skip(1) {
                     let _ = match step.split_once('\n') {
                         Some((command, output)) => write!(script, "\ndiff <({command}) - <<'END'\n{output}\nEND"),
                         None => write!(script, "\n{step}"),
                     };
                 }
+                scripts.push(script);
             }
             _ => {}
         }
     }
+    scripts
+}
+
+fn script(page: &str) -> String {
+    let script = blocks(&read(page)).concat();
     assert!(script.contains("\ndiff "), "{page} shows no output");
     script
+}
+
+/// Returns a script of `manual/` with the blocks that it names.
+fn procedure(name: &str) -> String {
+    let expand = |line: &str| {
+        let Some(place) = line.strip_prefix("#> ") else { return line.to_owned() };
+        let (page, rest) = place.split_once(", ").expect(place);
+        let (title, number) = rest.rsplit_once(", ").expect(place);
+        let text = read(page);
+        let (_, below) = text.split_once(&format!("# {title}\n")).expect(place);
+        let section = below.split("\n#").next().unwrap_or_default();
+        blocks(section).into_iter().nth(number.parse::<usize>().expect(place) - 1).expect(place)
+    };
+    let text = ["common", name].map(|name| read(&format!("tests/e2e/manual/{name}.sh"))).concat();
+    text.lines().map(expand).collect::<Vec<_>>().join("\n")
 }
 
 /// Runs the pages in one shell. It has a network of its own and no privileges, and its processes end with it.
@@ -96,5 +127,59 @@ fn the_first_cluster_recovers_from_the_loss_of_hosts_racks_and_everything() {
 
 #[test]
 fn a_standalone_redis_sentinel_and_redis_cluster_move_in_and_the_keys_move_out() {
-    follow("", &["docs/first-cluster.md", "docs/migrating.md"]);
+    follow(&(script("docs/first-cluster.md") + "\n" + &procedure("migrating")), &[]);
+}
+
+#[test]
+fn the_servers_of_twemproxy_move_in_without_their_leftovers() {
+    if need("nutcracker").is_some() {
+        follow(&procedure("twemproxy"), &[]);
+    }
+}
+
+#[test]
+fn clients_get_tls_and_secrets_change() {
+    if need("openssl").is_some() {
+        follow(&procedure("security"), &[]);
+    }
+}
+
+#[test]
+fn shards_are_merged_by_hand() {
+    follow(&procedure("merge"), &[]);
+}
+
+#[test]
+fn a_replacement_is_undone() {
+    follow(&procedure("undo_replacement"), &[]);
+}
+
+#[test]
+fn a_node_that_is_removed_by_hand_stays_out() {
+    follow(&procedure("leave"), &[]);
+}
+
+#[test]
+fn a_host_returns_from_a_snapshot_and_the_last_rack_serves_alone() {
+    follow(&procedure("outages"), &[]);
+}
+
+#[test]
+fn init_creates_a_cluster_of_memcached_with_the_log() {
+    let Some(program) = newer_memcached() else { return };
+    follow(&format!("ln -s '{}' memcached\n{}", program.display(), procedure("memcached")), &[]);
+}
+
+#[test]
+fn the_scripts_name_every_block_outside_the_tutorials() {
+    let files = |directory| fs::read_dir(file(directory)).unwrap().map(|entry| entry.unwrap().path());
+    let scripts: String = files("tests/e2e/manual").map(|path| fs::read_to_string(path).unwrap()).collect();
+    for path in files("docs").filter(|path| path.extension().is_some_and(|extension| extension == "md")) {
+        let name = path.file_stem().unwrap().to_str().unwrap();
+        if !["first-cluster", "backup", "recovery", "ebpf-tour"].contains(&name) {
+            let start = format!("#> docs/{name}.md, ");
+            let named: BTreeSet<&str> = scripts.lines().filter(|line| line.starts_with(&start)).collect();
+            assert_eq!(named.len(), blocks(&fs::read_to_string(&path).unwrap()).len(), "{name}");
+        }
+    }
 }

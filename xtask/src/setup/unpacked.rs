@@ -26,10 +26,12 @@ const fn tool(packages: &'static [&'static str], programs: &'static [&'static st
 
 pub const REDIS: Tool = tool(&["redis-server", "redis-tools"], &["redis-server", "redis-cli", "redis-benchmark"]);
 pub const MEMCACHED: Tool = tool(&["memcached"], &["memcached"]);
+const TWEMPROXY: Tool = tool(&["nutcracker"], &["nutcracker"]);
 
 pub const TESTS: &[Tool] = &[
     REDIS,
     MEMCACHED,
+    TWEMPROXY,
     tool(&["libmemcached-tools"], &["memccapable"]),
     tool(&["iproute2"], &["ip"]),
     tool(&["util-linux"], &["unshare", "nsenter", "setpriv", "prlimit"]),
@@ -50,7 +52,7 @@ pub const TESTS: &[Tool] = &[
 ];
 
 /// The proxies with which the benchmarks compare a node.
-pub const BASELINES: &[Tool] = &[tool(&["nutcracker"], &["nutcracker"]), tool(&["stunnel4"], &["stunnel"])];
+pub const BASELINES: &[Tool] = &[TWEMPROXY, tool(&["stunnel4"], &["stunnel"])];
 
 /// Unpacks the tools that the machine lacks.
 pub fn provide(tools: &[Tool]) -> Result<()> {
