@@ -2,7 +2,8 @@
 //!
 //! A schedule stays within what replication promises to survive, so that every anomaly is a fault of the product. Nodes
 //! keep their disks, and only one datastore ever loses its data or the end of its file. Only the host of that
-//! datastore is ever destroyed, flushed, or restored from a snapshot.
+//! datastore is ever destroyed, flushed, or restored from a snapshot. A clock that is far ahead expires keys, so of two
+//! replicas only that host gets one.
 
 use fastrand::Rng;
 
@@ -17,6 +18,7 @@ const CLUSTERS: &[&[usize]] = &[&[3], &[3], &[3], &[2], &[1, 1], &[2, 2], &[3, 1
 const CHANGES: usize = 3;
 /// Faults begin for so long after the start of each change.
 const CHANGE_MS: u64 = 2500;
+const FAR_SECONDS: i64 = 3600;
 
 /// The kind of cluster that a seed draws.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -196,6 +198,10 @@ fn fault(random: &mut Rng, scenario: &Scenario, hosts: &[usize], fragile: usize)
     let lossy = if hosts.contains(&lossy.host()) { lossy } else { Target::Node(host) };
     let restarted = if scenario.has_aof { any } else { lossy };
     let partition = if scenario.racks.len() > 1 { Step::CutDatacenters } else { Step::Isolate(host) };
+    let (delay, bandwidth) = (random.u64(5..200), pick(random, &[1, 4, 20]));
+    let skew = pick(random, &[-FAR_SECONDS, -5, 5, FAR_SECONDS]);
+    let has_two_replicas = scenario.racks.iter().sum::<usize>() == 2;
+    let skewed = if skew == FAR_SECONDS && has_two_replicas && hosts.contains(&fragile) { fragile } else { host };
     let faults = [
         (Part::Process(restarted), Step::Kill(restarted), Step::Start(restarted)),
         (Part::Process(restarted), Step::Stop(restarted), Step::Start(restarted)),
@@ -206,9 +212,9 @@ fn fault(random: &mut Rng, scenario: &Scenario, hosts: &[usize], fragile: usize)
         (Part::Cuts, Step::CutOneWay(host, other), Step::Reconnect),
         (Part::Cuts, Step::Isolate(host), Step::Reconnect),
         (Part::Cuts, partition, Step::Reconnect),
-        (Part::Delays, Step::Delay(host, random.u64(5..200)), Step::Delay(host, 0)),
-        (Part::Bandwidth(host), Step::Bandwidth(host, pick(random, &[1, 4, 20])), Step::Bandwidth(host, 0)),
-        (Part::Clock(host), Step::Skew(host, pick(random, &[-3600, -5, 5, 3600])), Step::Skew(host, 0)),
+        (Part::Delays, Step::Delay(host, delay), Step::Delay(host, 0)),
+        (Part::Bandwidth(host), Step::Bandwidth(host, bandwidth), Step::Bandwidth(host, 0)),
+        (Part::Clock(skewed), Step::Skew(skewed, skew), Step::Skew(skewed, 0)),
     ];
     pick(random, &faults)
 }
@@ -272,6 +278,7 @@ mod tests {
                 Step::Kill(Target::Datastore(host)) | Step::Stop(Target::Datastore(host)) if !scenario.has_aof => {
                     Some(host)
                 }
+                Step::Skew(host, FAR_SECONDS) if scenario.ring().places.len() == 2 => Some(host),
                 Step::FillDisk(Target::Datastore(host))
                 | Step::Destroy(host)
                 | Step::RestoreSnapshot(host)
