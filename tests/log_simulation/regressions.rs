@@ -9,7 +9,7 @@ use crate::faults::Fault::{
 };
 use crate::histories::{QUORUM, cluster, values};
 use crate::outages::{cut, read};
-use crate::schedule::{FIRST_WITH_CHANGES, STABLE_FAULTS, WIDE};
+use crate::schedule::{FIRST_WITH_CHANGES, STABLE_FAULTS, WIDE, WITH_DATABASES};
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
@@ -36,6 +36,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 720_007_790, &[], &[]),
     // A replica that has skipped a key's deletion offers its value to one that has the deletion.
     (STABLE + 720_000_636, &[], &[]),
+    // A new owner asks for keys at a datastore that refuses writes.
+    (STABLE + WITH_DATABASES + FIRST_WITH_CHANGES + 720_000_319, &[], &[]),
     (STABLE + FIRST_WITH_CHANGES + 9, &[JoinEverywhere, DiskLost, Kill, Isolate, Start], &[Branch::UnknownHolder]),
     (STABLE + 1, &[Kill, Stop, Start, Start, Isolate, LostConnection], &[Branch::SilentSource]),
     (STABLE + 15, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),

@@ -63,3 +63,22 @@ fn datastores_that_all_refuse_writes_serve_the_newest_values() {
         assert_eq!((keys(&mut world).len(), values(&mut world, "k").concat()), (1, "new".repeat(3)));
     }
 }
+
+#[test]
+fn a_rebuild_does_not_wait_for_a_source_that_hangs_or_refuses_writes() {
+    for (broken, hangs) in [(0, false), (1, false), (0, true), (1, true)] {
+        let mut world = cluster(&[3], false);
+        assert_eq!(ask(&mut world, 2, 2, "SET old 1"), "+OK\r\n");
+        world.run(5000);
+        if hangs {
+            world.nodes[broken].datastore_paused_until = u64::MAX;
+        } else {
+            world.nodes[broken].datastore.is_refusing = true;
+        }
+        assert_eq!(ask(&mut world, 2, 2, "SET new 1"), "+OK\r\n");
+        world.run(2000);
+        assert!(world.rebuild(2));
+        world.run(1000);
+        assert!(!status(&world, 2).is_rebuilding, "node {broken} hangs: {hangs}");
+    }
+}

@@ -14,6 +14,7 @@ use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::model::effect::Kind;
 use crate::model::entry::Entry;
+use crate::model::fault::Fault;
 use crate::model::position::{NodeId, Vector};
 use crate::model::trouble::Trouble;
 use crate::model::version::Version;
@@ -216,7 +217,11 @@ impl Repair {
     fn awaits_reply(&self, state: &ReplicaState, view: &View) -> bool {
         let Some(pending) = self.fetcher.pull.pending() else { return false };
         if !state.phase.is_whole() {
-            return true;
+            // A silent source may be dumping a large key. One that refuses writes never gets the entries for its reply.
+            return !matches!(
+                view.peers.fault(pending.peer, view.now),
+                Some(Fault::ReadOnly | Fault::DatastoreRefuses)
+            );
         }
         if !view.peers.follows_log(pending.peer, view.now) {
             return false;

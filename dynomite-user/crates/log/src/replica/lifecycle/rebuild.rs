@@ -21,9 +21,21 @@ use crate::state::identity::Unlogged;
 use crate::state::phase::{Rebuild, Stage, Survey};
 use crate::transport::message::{Content, FileState, Message};
 use crate::transport::pull::{ANSWER_TIMEOUT, Pull};
+use crate::transport::view::View;
 
 /// A log counts as long above this fraction of its limit. A short one is executed, so that subscribers get its messages.
 const LONG_LOG_DIVISOR: usize = 16;
+
+/// Returns a source that can begin a scan after these entries now.
+fn working_source(after: &Vector, logged: &Vector, view: &View) -> Option<NodeId> {
+    let (member, _) = view.sources().find(|(member, report)| {
+        view.peers.follows_log(member.id, view.now)
+            && report.applied.includes(after)
+            && logged.includes(&report.floor)
+            && report.history.ahead_until == 0
+    })?;
+    Some(member.id)
+}
 
 impl Replica {
     pub fn require_full_resync(&mut self, why: ResyncCause, cx: &mut Context) {
@@ -152,6 +164,14 @@ impl Replica {
             Rebuild::TheirKeys { source, .. } if !cx.is_source(*source) => self.restart_rebuild(),
             Rebuild::TheirKeys { source, after, cursor, pull, .. } => {
                 pull.expire(ANSWER_TIMEOUT, |peer| cx.is_source(peer), cx);
+                // A datastore that hangs or refuses writes stays complete, and may never get the entries that the scan needs.
+                if *cursor == START
+                    && !pull.is_pending()
+                    && !cx.peers.follows_log(*source, cx.now)
+                    && let Some(other) = working_source(after, self.state.log.logged(), cx)
+                {
+                    *source = other;
+                }
                 let is_due = cx.peers.last_report(*source).is_some_and(|report| report.applied.includes(after))
                     && !pull.is_pending();
                 if is_due && cx.may_scan && self.repair.has_room_for_keys(cx.is_near(*source)) {
