@@ -32,7 +32,7 @@ pub struct End {
 }
 
 impl End {
-    fn unsent(&self) -> usize {
+    pub fn unsent(&self) -> usize {
         self.socket.len() + self.outbox.bytes()
     }
 }
@@ -170,7 +170,7 @@ impl World {
                 self.deliver(at, to, bytes);
             } else {
                 end.outbox.push(&envelope, writer.version(), &mut end.socket);
-                end.outbox.changed_load().into_iter().for_each(|load| writer.set_load(id, load));
+                end.outbox.changed_load(writer.limits()).into_iter().for_each(|load| writer.set_load(id, load));
                 node.traffic.may_have_unsent = true;
             }
         }
@@ -212,7 +212,9 @@ impl World {
         let mut sent = Chain::default();
         end.socket.take_front(bytes.min(end.socket.len()), Some(&mut sent));
         end.outbox.on_carried(sent.len(), moment);
-        if let Some((writer, load)) = node.writer.as_mut().zip(end.outbox.changed_load()) {
+        if let Some(writer) = &mut node.writer
+            && let Some(load) = end.outbox.changed_load(writer.limits())
+        {
             writer.set_load(end.peer, load);
         }
         self.deliver(at, to, sent.into_vec());

@@ -1,6 +1,7 @@
 //! Healthy clusters with more load than they can take. Overload excuses no error and no election.
 
 use dynomite_log::rules::Rule;
+use dynomite_log::{Limits, REPLY_BYTES};
 use dynomite_ring::ConsistencyLevel;
 use dynomite_tests::resp::{request, words};
 
@@ -98,6 +99,52 @@ fn costly_requests_depose_no_leader() {
         println!("{clients} clients send {line}, and each command takes {millis} ms");
         check(slowness, clients, &words(line).repeat(depth), &reply.repeat(depth));
     }
+}
+
+#[test]
+fn a_command_that_suddenly_becomes_slow_deposes_no_leader() {
+    let (mut world, leader, [follower, _]) = at_quorum();
+    let (term, clients) = (status(&world, leader).term, LIGHT..LIGHT + 100);
+    for client in clients.clone() {
+        connect(&mut world, follower, client);
+    }
+    for (micros_per_command, millis) in [(0, 100), (0, 100), (0, 100), (60_000, 2 * TIMEOUT_MILLIS)] {
+        world.replies.clear();
+        for node in &mut world.nodes {
+            node.slowness = Slowness { micros_per_command, nanos_per_byte: 0 };
+        }
+        for client in clients.clone() {
+            world.send(follower, client, &words("LRANGE missing 0 -1"));
+        }
+        world.run(millis);
+    }
+    assert_eq!((world.leader(), status(&world, leader).term), (Some(leader), term));
+    assert!(clients.filter(|client| replies(&mut world, *client) == "*0\r\n").count() >= 16);
+}
+
+#[test]
+fn replies_do_not_pile_up_before_a_slower_link() {
+    const REPLIES_BYTES_MAX: usize = 2 << 20;
+    let (mut world, leader) = with_large_log();
+    let (follower, value, clients) = ((leader + 1) % 3, "v".repeat(100_000), LIGHT..LIGHT + 300);
+    world.send(leader, leader, &request(["SET", "large", &value]));
+    for client in clients.clone() {
+        connect(&mut world, follower, client);
+    }
+    let writer = world.nodes[leader].writer.as_mut().unwrap();
+    writer.set_limits(Limits { replies: REPLIES_BYTES_MAX, ..writer.limits() });
+    world.nodes[leader].bandwidth = Some(20_000_000);
+    for client in clients.clone() {
+        world.send(follower, client, &words("GET large"));
+    }
+    for _ in 0..TIMEOUT_MILLIS {
+        world.step();
+        let unsent = world.nodes[leader].links[&follower].unsent();
+        // A second batch is in progress when the replies of the first one reach the link.
+        assert!(unsent < REPLIES_BYTES_MAX + 2 * REPLY_BYTES, "{unsent} bytes wait");
+    }
+    let expected = format!("$100000\r\n{value}\r\n");
+    assert_eq!(clients.filter(|client| replies(&mut world, *client) != expected).count(), 0);
 }
 
 #[test]

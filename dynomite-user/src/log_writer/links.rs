@@ -80,7 +80,7 @@ impl Link {
         if self.outbox.piece_bytes() != piece_bytes {
             self.pipe.stream().limit_unsent(self.outbox.piece_bytes());
         }
-        if let Some((peer, load)) = self.peer.zip(self.outbox.changed_load()) {
+        if let Some((peer, load)) = self.peer.zip(self.outbox.changed_load(writer.limits())) {
             writer.set_load(peer, load);
         }
         Ok(())

@@ -65,7 +65,7 @@ use crate::storage::store::Store;
 use crate::transport::feed::Feed;
 use crate::transport::message::{Fitness, Message, Report};
 use crate::transport::view::View;
-pub use batches::batch_limit::{REPLY_BYTES, limit_by_size};
+pub use batches::batch_limit::{COSTLY_SHARERS_MAX, REPLY_BYTES, limit_by_size};
 pub use execute::job::{Job, RemoteCaller};
 pub use lifecycle::ending::{Left, Remainder};
 pub use redis::late_deletions::WRITTEN_LATER;

@@ -283,6 +283,7 @@ impl Router {
                     call,
                     term,
                     caller,
+                    sender: if let Sender::Node(id, _) = task.sender { Some(id) } else { None },
                     after,
                     since,
                     deadline,

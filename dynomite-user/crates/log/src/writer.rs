@@ -182,6 +182,11 @@ impl Writer {
         }
     }
 
+    #[inline]
+    pub fn limits(&self) -> Limits {
+        self.cx.settings.limits
+    }
+
     /// Takes the bytes that `Output::pieces` has asked for.
     pub fn on_file_piece(&mut self, shard: u64, piece: FilePiece, bytes: &[u8]) {
         if let Some(Shard { replica: Some(replica), cx, .. }) = self.woken(shard) {

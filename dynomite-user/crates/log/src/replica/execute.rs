@@ -84,11 +84,12 @@ impl Replica {
             self.holds_entries |= awaits_entries;
             let is_ready = (flight.jobs.is_empty() || job.term == flight.term)
                 && (flight.jobs.is_empty()
-                    || self.executor.batch_limit.admits(flight.clients + job.call.clients(), flight.costly))
+                    || self.executor.batch_limit.admits(flight.clients, flight.costly, job.call.clients()))
                 && flight.batch.count() - first < COMMANDS_MAX
                 && (flight.batch.bytes() < BYTES_MAX || flight.jobs.is_empty())
                 && (!self.executor.libraries.is_unchecked() || flight.write_error.is_some())
                 && job.search == Search::Done
+                && !job.awaits_link(cx)
                 && !self.executor.flush_rights.is_awaited(&job, flight, cx)
                 && self.executor.limits.admits(&job, flight, cx.now)
                 && (has_room || !job.call.has_writes)

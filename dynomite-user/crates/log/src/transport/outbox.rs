@@ -9,6 +9,7 @@ use std::time::Duration;
 use dynomite_base::Moment;
 
 use crate::base::chain::Chain;
+use crate::model::settings::Limits;
 use crate::model::version::Version;
 use crate::transport::message::Envelope;
 
@@ -17,7 +18,7 @@ const PIECE_TIME: Duration = Duration::from_millis(20);
 /// A link of 10 Mbit/s carries the smallest piece in 26 ms.
 pub const PIECE_BYTES: usize = 32 << 10;
 const PIECE_BYTES_MAX: usize = 1 << 20;
-/// The backlog at which a link is congested. Its long values are those of the log, and take no further memory.
+/// The backlog at which a link is congested, unless the node has little memory.
 const CONGESTED_BYTES: usize = 64 << 20;
 
 /// How much waits for a link.
@@ -27,7 +28,7 @@ pub enum Load {
     Free,
     /// Messages are late, so a missing answer does not show that one was lost.
     Busy,
-    /// New writes wait.
+    /// New writes wait, and so do all calls of the node at the other end.
     Congested,
 }
 
@@ -92,10 +93,10 @@ impl Outbox {
     }
 
     /// Returns the load if it has changed since the last call.
-    pub fn changed_load(&mut self) -> Option<Load> {
+    pub fn changed_load(&mut self, limits: Limits) -> Option<Load> {
         let load = match self.bytes() {
             0 => Load::Free,
-            1..CONGESTED_BYTES => Load::Busy,
+            bytes if bytes < CONGESTED_BYTES.min(limits.replies / 2) => Load::Busy,
             _ => Load::Congested,
         };
         (std::mem::replace(&mut self.load, load) != load).then_some(load)

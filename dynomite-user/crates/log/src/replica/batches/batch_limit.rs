@@ -14,9 +14,13 @@ const CALLS_MIN: usize = 4;
 /// A batch may have so many calls, or `GROWTH` times those of the last one. The cost of a sudden load is unknown.
 const FIRST_CALLS: usize = 64;
 const GROWTH: usize = 4;
+/// So many clients may have costly requests in one batch, and in one shared call. The same command can take a microsecond
+/// for one key and a tenth of a second for the next, so no fast batch raises these limits.
+const COSTLY_CLIENTS_MAX: usize = 16;
+pub const COSTLY_SHARERS_MAX: usize = 8;
 
 /// Each costly request gives the datastore more time. With the least grace a silent leader is still replaced within two seconds.
-const GRACE_PER_REQUEST: Duration = Duration::from_millis(40);
+const GRACE_PER_REQUEST: Duration = Duration::from_millis(50);
 const GRACE_MIN: Duration = Duration::from_millis(700);
 const GRACE_MAX: Duration = Duration::from_secs(2);
 
@@ -69,9 +73,10 @@ impl BatchLimit {
         self.calls
     }
 
-    /// Returns true if a batch may grow to so many calls, while it has so many costly requests.
-    pub fn admits(self, calls: usize, costly: usize) -> bool {
-        calls <= self.calls && costly < self.costly
+    /// Returns true if a batch with so many calls and costly requests may take a call of `more` clients.
+    pub fn admits(self, calls: usize, costly: usize, more: usize) -> bool {
+        let costly_clients = calls.min(costly) + more.min(COSTLY_SHARERS_MAX);
+        calls + more <= self.calls && costly < self.costly && costly_clients <= COSTLY_CLIENTS_MAX
     }
 }
 

@@ -11,6 +11,7 @@ use crate::model::entry::Term;
 use crate::model::position::{NodeId, Origin, Vector};
 use crate::replica::redis::calls::Plan;
 use crate::storage::log::Log;
+use crate::transport::outbox::Load;
 use crate::transport::view::View;
 
 /// Longer replies to one client are not repeated in a decision.
@@ -24,6 +25,8 @@ pub struct Job {
     /// The term whose leader decides it. `None`: it makes a plain entry.
     pub term: Option<Term>,
     pub caller: Option<RemoteCaller>,
+    /// The node that gets the replies. `None`: a worker of this one does.
+    pub sender: Option<NodeId>,
     pub after: Vector,
     pub since: Moment,
     pub deadline: Moment,
@@ -33,6 +36,12 @@ pub struct Job {
 }
 
 impl Job {
+    /// Returns true if the replies would only add to a long backlog. A datastore makes them faster than a link carries them.
+    #[inline]
+    pub fn awaits_link(&self, view: &View) -> bool {
+        self.sender.is_some_and(|id| view.peers.load(id, view.now) == Load::Congested)
+    }
+
     /// Returns the failure for a job whose time is over.
     pub fn late_failure(&self, log: &Log, view: &View) -> Failure {
         if self.call.has_writes && log.is_full(view) {

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use dynomite_log::call::Call;
-use dynomite_log::is_pop;
+use dynomite_log::{COSTLY_SHARERS_MAX, is_pop};
 use dynomite_protocol::{Request, Routing};
 use smallvec::{SmallVec, smallvec};
 
@@ -57,6 +57,7 @@ impl Group {
         self.runs[0].may_share
             && self.runs.len() < CLIENTS_MAX
             && self.costly + run.costly <= COSTLY_MAX
+            && (run.costly == 0 || self.runs.len().min(self.costly) < COSTLY_SHARERS_MAX)
             && self.bytes + run.frames.len() < BYTES_MAX
             && self.timeout.abs_diff(timeout) < TIMEOUT_MILLIS_STEP
             && kind(&self.runs[0]) == kind(run)
