@@ -410,6 +410,8 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
             outstanding_max: config.max_msgs.div_ceil(workers),
             // Unexpected values of 1 MiB then take a tenth of the budget.
             window_max: ((config.memory_budget() / 10) >> 20).min(WINDOW_MAX),
+            // Without the log, its share is free.
+            vote_bytes_max: config.memory_budget() / 4,
             transaction_bytes_max: (config.memory_budget() / 8).max(request_bytes_max).min(TRANSACTION_BYTES_MAX),
             compares_clocks: config.protocol == Protocol::Resp,
             read_levels: (!config.read_levels.is_empty()).then(|| config.read_levels.clone().into()),

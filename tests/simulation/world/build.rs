@@ -145,6 +145,7 @@ impl World {
             databases: Default::default(),
             timeout: TIMEOUT,
             outstanding_max: 10_000,
+            vote_bytes_max: usize::MAX,
             window_max: usize::MAX,
             transaction_bytes_max: usize::MAX,
             compares_clocks: true,

@@ -73,7 +73,7 @@ pub use lack::MissingData;
 pub use lagging_writes::{LaggingWrite, LaggingWrites};
 pub use lifecycle::Lifecycle;
 pub use members::MemberState;
-pub use memory_use::{MemoryUse, QueuePlace, Total};
+pub use memory_use::{HeldVote, MemoryUse, QueuePlace, REPLY_REFUSED, Total, UNIT_BYTES};
 pub use mode::{Mode, Phase, Tolerance};
 pub use peer_status::{PeerDirectory, PeerStatus, PeerView};
 pub use peer_switches::PeerVerb;

@@ -7,6 +7,10 @@ use std::sync::{Arc, Mutex};
 
 use dynomite_base::lock;
 
+/// Memory is counted in these units. A client that holds less never waits, and writes nothing that workers share.
+pub const UNIT_BYTES: usize = 16 << 10;
+pub const REPLY_REFUSED: &str = "Dynomite: The reply was dropped, because the node has reached memory_bytes_max";
+
 /// A sum to which each connection or worker adds its part.
 #[derive(Debug, Default)]
 pub struct Total(AtomicUsize);
@@ -35,6 +39,8 @@ pub struct MemoryUse {
     pub overdraft_bytes: Total,
     /// The requests that wait for peers and for the datastore.
     pub link_bytes: Total,
+    /// The long replies that wait for those of other replicas, in plain replication.
+    pub vote_bytes: Total,
     queue: Mutex<BTreeSet<u64>>,
     /// The first number of the queue, for readers without the lock. Numbers begin at 1.
     first: AtomicU64,
@@ -47,7 +53,23 @@ pub struct QueuePlace {
     number: u64,
 }
 
+/// One reply's part of `MemoryUse::vote_bytes`, until this is dropped.
+#[derive(Debug)]
+pub struct HeldVote {
+    memory: Arc<MemoryUse>,
+    bytes: usize,
+}
+
 impl MemoryUse {
+    /// Returns `None` if the other replies have reached the limit.
+    pub fn hold_vote(self: &Arc<Self>, bytes: usize, limit: usize) -> Option<HeldVote> {
+        if self.vote_bytes.get() >= limit {
+            return None;
+        }
+        self.vote_bytes.replace_part(0, bytes);
+        Some(HeldVote { memory: self.clone(), bytes })
+    }
+
     pub fn join_queue(self: &Arc<Self>) -> QueuePlace {
         let mut queue = lock(&self.queue);
         let number = queue.last().map_or(1, |last| last + 1);
@@ -75,5 +97,11 @@ impl Drop for QueuePlace {
         let mut queue = lock(&self.memory.queue);
         queue.remove(&self.number);
         self.memory.first.store(queue.first().copied().unwrap_or(0), Ordering::Relaxed);
+    }
+}
+
+impl Drop for HeldVote {
+    fn drop(&mut self) {
+        self.memory.vote_bytes.replace_part(self.bytes, 0);
     }
 }

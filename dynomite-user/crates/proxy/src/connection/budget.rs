@@ -7,13 +7,11 @@
 use std::sync::Arc;
 
 use dynomite_state::{MemoryUse, QueuePlace};
+pub(super) use dynomite_state::{REPLY_REFUSED, UNIT_BYTES};
 
-/// Memory is counted in these units. A client that holds less never waits, and writes nothing that workers share.
-pub(super) const UNIT_BYTES: usize = 16 << 10;
 /// More requests than this would only wait inside the cluster, where they can time out.
 const REQUEST_BYTES_MAX: usize = 128 << 20;
 
-pub(super) const REPLY_REFUSED: &str = "Dynomite: The reply was dropped, because the node has reached memory_bytes_max";
 pub(super) const REQUEST_REFUSED: &str = "Dynomite: The client holds too much of the node's memory_bytes_max";
 
 /// The shares of `memory_bytes_max`, in bytes.

@@ -65,6 +65,8 @@ pub struct CoordinatorSettings {
     pub outstanding_max: usize,
     /// The most reads of one client that are in progress in a cluster, however short its replies have been.
     pub window_max: usize,
+    /// The limit of `MemoryUse::vote_bytes`.
+    pub vote_bytes_max: usize,
     /// The size of the commands between one MULTI and its EXEC.
     pub transaction_bytes_max: usize,
     pub route: RouteSettings,

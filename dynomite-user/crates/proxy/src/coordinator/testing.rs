@@ -29,6 +29,7 @@ pub fn coordinator(topology: &str, route: RouteSettings) -> Coordinator {
         databases: Default::default(),
         timeout: Duration::from_secs(1),
         outstanding_max: 100,
+        vote_bytes_max: usize::MAX,
         window_max: usize::MAX,
         transaction_bytes_max: usize::MAX,
         compares_clocks: false,

@@ -8,6 +8,7 @@ use dynomite_base::{MissedWrite, Moment, Stat, Stats};
 use dynomite_protocol::memcache::replay::{has_other_item, lacks_item};
 use dynomite_protocol::{Expect, Fault, Kind, Reply, c_peer};
 use dynomite_ring::{ConsistencyLevel, PeerId};
+use dynomite_state::HeldVote;
 use dynomite_state::PauseScope;
 use smallvec::SmallVec;
 
@@ -29,6 +30,8 @@ use crate::coordinator::run::{self, Delivery, Flight, RequestState, Step, Work, 
 /// A request to several replicas.
 pub(crate) struct FanOut {
     pub gather: Gather,
+    /// The room for a long reply in `gather`.
+    pub held: Option<HeldVote>,
     pub frame: Vec<u8>,
     for_c: FrameForC,
     /// Numbers of the targets whose replies must be unwrapped.
@@ -107,6 +110,7 @@ impl FanOut {
     ) -> FanOut {
         FanOut {
             gather,
+            held: None,
             frame,
             for_c: FrameForC::Unknown,
             enveloped: SmallVec::new(),
@@ -132,6 +136,7 @@ impl FanOut {
     pub fn again(&self, repair: Repair, buffer: Vec<u8>) -> FanOut {
         FanOut {
             gather: self.gather.restarted(buffer),
+            held: None,
             frame: Vec::new(),
             for_c: FrameForC::Unknown,
             enveloped: SmallVec::new(),
@@ -152,6 +157,7 @@ impl FanOut {
     pub fn repeated(&mut self, repeats: Repeats, buffer: Vec<u8>) -> FanOut {
         FanOut {
             gather: self.gather.restarted_with_standbys(buffer),
+            held: None,
             frame: std::mem::take(&mut self.frame),
             for_c: std::mem::take(&mut self.for_c),
             enveloped: SmallVec::new(),

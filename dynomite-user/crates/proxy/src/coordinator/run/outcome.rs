@@ -2,8 +2,10 @@
 //! A request that is sent as a script of read repair goes to `observe` instead.
 
 use dynomite_base::Stat;
-use dynomite_protocol::{Fault, Kind, Reply};
+use dynomite_protocol::{Fault, Kind, Reply, write_error};
+use dynomite_state::{REPLY_REFUSED, UNIT_BYTES};
 
+use crate::coordinator::clients::client_mut;
 use crate::coordinator::context::Context;
 use crate::coordinator::effects::Effects;
 use crate::coordinator::plain::repair::RepairEvent;
@@ -12,7 +14,7 @@ use crate::coordinator::plan::suspects::Standing;
 use crate::coordinator::run::fan_out::FanOut;
 use crate::coordinator::run::gather::{Outcome, WinningReply};
 use crate::coordinator::run::in_flight::Ticket;
-use crate::coordinator::run::{Delivery, Flight, RequestState, Step, Work};
+use crate::coordinator::run::{Delivery, Flight, ReplyTo, RequestState, Step, Work};
 
 impl Flight {
     /// Handles the reply of the target with this number.
@@ -27,6 +29,14 @@ impl Flight {
             return Step::Waiting;
         };
         let reply = fan.unwrap_reply(number, reply);
+        // The nearest replica may answer all reads before the next one answers the first.
+        let is_long_vote = reply.frame.len() >= UNIT_BYTES && fan.gather.plan().need != route::Need::One;
+        if is_long_vote && *kind == Kind::Read && fan.held.is_none() {
+            fan.held = cx.control.memory.hold_vote(reply.frame.len(), cx.settings.vote_bytes_max);
+            if fan.held.is_none() {
+                return self.refuse_reply(ticket, reply.frame.len(), cx);
+            }
+        }
         let unanswering = fan.unanswering(number, reply);
         let step = if fan.repair.is_some() {
             self.observe(RepairEvent::Reply { ticket, number, reply }, cx)
@@ -141,6 +151,25 @@ impl Flight {
         Step::Answer { delivery: entry.take_delivery(), frame: error.into(), is_error: true }
     }
 
+    /// Ends a read for whose reply the node has no room.
+    #[cold]
+    fn refuse_reply(&mut self, ticket: Ticket, bytes: usize, cx: &mut Context<'_, impl Effects>) -> Step<'static> {
+        let Some(delivery) = self.tickets.get_mut(ticket).map(RequestState::take_delivery) else {
+            return Step::Waiting;
+        };
+        self.drop_fan(ticket, cx);
+        // The client would otherwise repeat its read without waiting for a turn.
+        if let ReplyTo::Client(position) = delivery.reply_to
+            && let Some(client) = client_mut(cx.clients, position.client)
+        {
+            client.reply_queue.window.on_replies(1, bytes);
+        }
+        let mut error = cx.buffers.empty();
+        write_error(cx.settings.protocol, REPLY_REFUSED, &mut error);
+        cx.stats.add(Stat::client_memory_errors, delivery.reply_to.is_awaited().into());
+        Step::Answer { delivery, frame: error.into(), is_error: true }
+    }
+
     /// Closes the ticket. Later replies are dropped.
     pub(crate) fn drop_fan(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) {
         let Some(RequestState { work: Work::FanOut(mut fan), .. }) = self.tickets.close(ticket) else { return };
@@ -170,5 +199,31 @@ impl RequestState {
         }
         fan.answered = Some(cx.now);
         Some((delivery, fan))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dynomite_ring::ConsistencyLevel;
+
+    use super::*;
+    use crate::coordinator::testing::Dialogue;
+
+    #[test]
+    fn long_replies_that_wait_for_a_quorum_stay_within_their_share() {
+        let mut node = Dialogue::new("a/r1:0 a/r2:0", ConsistencyLevel::DcQuorum);
+        node.coordinator.settings.vote_bytes_max = UNIT_BYTES;
+        let long = format!("+{}", "v".repeat(UNIT_BYTES));
+        for _ in 0..3 {
+            node.ask("get k");
+        }
+        let replies = [&long[..], &long, "+short"];
+        for (request, reply) in replies.iter().enumerate() {
+            node.answer(2 * request, reply);
+        }
+        assert_eq!(node.coordinator.control.memory.vote_bytes.get(), long.len() + 2);
+        let answers: String = (0..3).map(|request| node.answer(2 * request + 1, replies[request])).collect();
+        assert_eq!([&long[..], REPLY_REFUSED, "+short"].map(|reply| answers.matches(reply).count()), [1; 3]);
+        assert_eq!(node.coordinator.control.memory.vote_bytes.get(), 0);
     }
 }
