@@ -238,6 +238,7 @@ dyn_o_mite:
 
   # The share of the datastores' time for the comparison of replicas that runs every ten minutes. `dynomite
   # admin repair` takes a quarter. Only key names and digests cross the network. 0: no periodic comparison.
+  # Clusters with the log have none either.
   # 0 to 100
   compare_percent: 2
 

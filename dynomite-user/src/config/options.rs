@@ -202,7 +202,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "compare_percent" Count(0, 100), Is("2"),
                 "The share of the datastores' time for the comparison of replicas that runs every ten minutes. \
                  `dynomite admin repair` takes a quarter. Only key names and digests cross the network. 0: no periodic \
-                 comparison.",
+                 comparison. Clusters with the log have none either.",
                 |config, value| config.compare_percent = value.number();
             "timeout" Millis(1, MAX), Is("5000"), live timeout,
                 "How long the datastore may take to answer one request; peers get as long, and the way there and back.",
