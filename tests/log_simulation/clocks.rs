@@ -286,3 +286,23 @@ fn seeds_in_which_clocks_jump_pass() {
         assert_eq!(crate::run(WIDE | seed, &[Fault::ClockJump; 3], None), Ok(()), "seed {seed}");
     }
 }
+
+#[test]
+fn a_mistimed_write_is_not_repeated_on_top_of_its_first_attempt() {
+    for (returns_after, expected) in [(500, ":1\r\n"), (4000, "not confirmed)\r\n")] {
+        let mut world = cluster(&[3], false);
+        isolate(&mut world, 0);
+        world.nodes[0].datastore_paused_until = world.now + 50;
+        world.send(0, 0, &words("INCR n"));
+        world.run(20);
+        world.nodes[0].jump = -YEAR;
+        world.nodes[0].paused_until = world.now + 600;
+        world.run(700);
+        world.nodes[0].jump = 0;
+        world.run(returns_after);
+        world.cuts.clear();
+        world.run(2000);
+        let reply = replies(&mut world, 0);
+        assert!(reply.ends_with(expected), "{reply}");
+    }
+}

@@ -90,6 +90,8 @@ impl Replica {
                 && (!self.executor.libraries.is_unchecked() || flight.write_error.is_some())
                 && job.search == Search::Done
                 && !job.awaits_link(cx)
+                // A tainted key may still have the first attempt. `may_decide` has the same rule for decisions.
+                && !(job.repeats_plain_write() && self.repair.queue.has_tainted())
                 && !self.executor.flush_rights.is_awaited(&job, flight, cx)
                 && self.executor.limits.admits(&job, flight, cx.now)
                 && (has_room || !job.call.has_writes)

@@ -42,9 +42,17 @@ impl Job {
         self.sender.is_some_and(|id| view.peers.load(id, view.now) == Load::Congested)
     }
 
+    /// Returns true for a write at `Level::One` whose first attempt was rolled back, perhaps at this replica.
+    #[inline]
+    pub fn repeats_plain_write(&self) -> bool {
+        self.call.is_repeated && self.call.has_writes && self.term.is_none()
+    }
+
     /// Returns the failure for a job whose time is over.
     pub fn late_failure(&self, log: &Log, view: &View) -> Failure {
-        if self.call.has_writes && log.is_full(view) {
+        if self.repeats_plain_write() {
+            Failure::Unconfirmed
+        } else if self.call.has_writes && log.is_full(view) {
             Failure::LogFull
         } else if self.term.is_some() && !log.logged().includes(&self.after) {
             Failure::DatastoreUnfit
