@@ -38,6 +38,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 720_000_636, &[], &[]),
     // A new owner asks for keys at a datastore that refuses writes.
     (STABLE + WITH_DATABASES + FIRST_WITH_CHANGES + 720_000_319, &[], &[]),
+    // A leader hands over while it holds the reply to a repeated write.
+    (STABLE_FAULTS + WITH_DATABASES + FIRST_WITH_CHANGES + 720_000_400, &[], &[]),
     (STABLE + FIRST_WITH_CHANGES + 9, &[JoinEverywhere, DiskLost, Kill, Isolate, Start], &[Branch::UnknownHolder]),
     (STABLE + 1, &[Kill, Stop, Start, Start, Isolate, LostConnection], &[Branch::SilentSource]),
     (STABLE + 15, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),

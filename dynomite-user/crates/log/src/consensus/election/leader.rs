@@ -13,10 +13,11 @@ use crate::base::rules::{Rule, invariant};
 use crate::base::sorted_map::SortedMap;
 use crate::context::Context;
 use crate::model::entry::{Decision, Entry, Term, Voter};
+use crate::model::marker::Executed;
 use crate::model::position::{NodeId, Origin, Vector};
 use crate::model::version::Version;
 use crate::storage::store::Store;
-use crate::transport::message::{Append, Appended, Message, Quote};
+use crate::transport::message::{Append, Appended, Fitness, Message, Quote};
 use crate::transport::peers::REPORT_PERIOD;
 use crate::transport::view::View;
 
@@ -240,10 +241,16 @@ impl Election {
     }
 
     /// Returns true if a majority has this decision, and none of them depends on another replica to correct a void write.
-    pub fn has_clean_majority(&self, number: u64, view: &View) -> bool {
-        let Role::Leader(own) = &self.role else { return false };
-        let is_clean = |voter: &&Voter| {
-            self.stands_for(**voter, view) || own.follower_for(**voter).is_some_and(|(_, one)| one.clean >= number)
+    pub fn has_clean_majority(&self, Executed { stream, number, .. }: Executed, view: &View) -> bool {
+        let is_clean = |voter: &&Voter| match &self.role {
+            _ if self.stands_for(**voter, view) => true,
+            Role::Leader(own) => own.follower_for(**voter).is_some_and(|(_, one)| one.clean >= number),
+            // A former leader gets no acknowledgements. A fit replica has no tainted key, and it has applied the decision
+            // only after the replies to its own last batch.
+            _ => {
+                view.peers.fitness(voter.0, view.now) == Fitness::Fit
+                    && view.peers.report(voter.0, view.now).is_some_and(|report| report.applied.get(stream) >= number)
+            }
         };
         2 * self.voters().iter().filter(is_clean).count() > self.voters().len()
     }

@@ -143,7 +143,7 @@ impl HeldReplies {
             }
             let is_awaited = |(decision, _): (Executed, Fate)| {
                 held.is_awaited_everywhere && !is_everywhere(decision, cx)
-                    || held.is_repeated_write && !state.election.has_clean_majority(decision.number, cx)
+                    || held.is_repeated_write && !state.election.has_clean_majority(decision, cx)
             };
             let is_unapplied = matches!(&held.release, Release::Applied(.., entry) if !state.applied.includes(entry));
             if fate == Fate::Committed && (is_unapplied || held.decision.is_some_and(is_awaited)) {
