@@ -21,9 +21,8 @@ const TIMEOUT_DIVISOR: u32 = 8;
 /// A turn may also take so many times as long as one without a queue, up to this part of the time limit.
 const SLOWDOWN: u32 = 3;
 const SLOWDOWN_DIVISOR: u32 = 4;
-/// So many clients go on while the cost of their requests is unknown.
-const FIRST_TURNS: usize = 8;
-/// With fewer turns the datastore would be idle between two requests.
+/// With fewer turns the datastore would be idle between two requests. A queue begins with so many, because the cost of its
+/// requests is unknown, and the workers of all nodes may begin at once.
 const TURNS_MIN: usize = 2;
 /// A limit is at most so many times the turns that were measured.
 const GROWTH: usize = 8;
@@ -104,7 +103,7 @@ impl Queue {
         let aim =
             (SLOWDOWN * self.without_queue).clamp(self.timeout / TIMEOUT_DIVISOR, self.timeout / SLOWDOWN_DIVISOR);
         let by_time = (turns as u128 * aim.as_micros() / took.as_micros().max(1)) as usize;
-        let limit = by_time.clamp(TURNS_MIN, FIRST_TURNS.max(GROWTH * turns));
+        let limit = by_time.clamp(TURNS_MIN, GROWTH * turns);
         if limit >= self.limit || took > aim || now.since(self.limited_at) >= MEMORY {
             (self.limit, self.limited_at) = (limit, now);
         }
@@ -120,7 +119,7 @@ impl Turns {
 
     fn queue(&mut self, QueueId(index): QueueId) -> &mut Queue {
         if self.queues.len() <= index {
-            self.queues.resize_with(index + 1, || Queue { limit: FIRST_TURNS, ..Queue::default() });
+            self.queues.resize_with(index + 1, || Queue { limit: TURNS_MIN, ..Queue::default() });
         }
         &mut self.queues[index]
     }

@@ -6,11 +6,18 @@ use super::*;
 use crate::coordinator::testing::{Dialogue, ask_in};
 
 /// The `timeout` of a `Dialogue` is one second.
-fn node(topology: &str) -> Dialogue {
+fn new_node(topology: &str) -> Dialogue {
     let mut node = Dialogue::new(topology, ConsistencyLevel::DcOne);
     for client in 1..100 {
         node.coordinator.connect(ClientId(client), Requester::Client, Moment(0));
     }
+    node
+}
+
+/// Each queue of this node has eight turns.
+fn node(topology: &str) -> Dialogue {
+    let mut node = new_node(topology);
+    node.coordinator.turns.queues.resize_with(8, || Queue { limit: 8, ..Queue::default() });
     node
 }
 
@@ -35,6 +42,15 @@ fn answer(node: &mut Dialogue, legs: Range<usize>, millis: u64) -> Vec<u32> {
     }
     node.at(millis);
     std::mem::take(&mut node.recorder.resumed)
+}
+
+#[test]
+fn the_first_requests_measure_the_cost_for_a_wave() {
+    for (millis, turns) in [(1, 16), (400, 2)] {
+        let mut node = new_node("a/r1:0");
+        assert_eq!(send(&mut node, 0..100, "smembers k"), 2);
+        assert_eq!(answer(&mut node, 0..2, millis).len(), turns);
+    }
 }
 
 #[test]
