@@ -139,8 +139,8 @@ pub async fn rebalance(applies: bool, flags: Flags, (host, port, operator): Targ
         Err(why) => return fail(UNREACHED, &why),
         Ok(_) if applies => {}
         Ok(members) => {
-            show(&members);
-            say(flags, "With --apply the nodes make these moves, and delete the keys that they do not own.");
+            let moves = if show(&members).moves.is_empty() { "" } else { "make these moves, and " };
+            say(flags, &format!("With --apply the nodes {moves}delete the keys that they do not own."));
             return ExitCode::SUCCESS;
         }
     }
