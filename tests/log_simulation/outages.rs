@@ -159,8 +159,7 @@ fn sides_that_have_forgotten_their_keys_keep_the_later_writes_and_a_flush() {
         assert!(serves_while_catching_up(&mut world, &[1, 3], "dc_one"), "{forgetting:?}");
         assert_eq!(keys(&mut world).len(), 204, "{forgetting:?}");
         assert_eq!(read(&mut world, "MGET one other own served"), "later later 0 200", "{forgetting:?}");
-        // The keys of one side only are in no report.
-        assert!((u64::from(forgetting.len() == 2)..10).contains(&lost(&world)), "{} with {forgetting:?}", lost(&world));
+        assert_eq!(lost(&world), 0, "{forgetting:?}");
     }
 }
 

@@ -5,7 +5,7 @@ use dynomite_tests::resp::words;
 
 use crate::datastore::Policy;
 use crate::histories::{QUORUM, status, values, with_and_without};
-use crate::outages::{LARGE_DISK, counts, cut, lost, read, start};
+use crate::outages::{LARGE_DISK, counts, cut, lost, overflow_keys, read, start};
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
@@ -28,8 +28,18 @@ fn filler(at: usize) -> String {
     format!("SET filler{at} {}", "x".repeat(40_000))
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Memory {
+    Large,
+    /// It holds the names of the written keys.
+    Tiny,
+    /// Both sides forget those names, too.
+    Exceeded,
+}
+
 /// Plays a partition with random writes. Returns the keys with their values and deadlines, and the number of lost entries.
-fn after_partition(seed: u64, is_tiny: bool) -> (Vec<String>, u64) {
+fn after_partition(seed: u64, memory: Memory) -> (Vec<String>, u64) {
+    let is_tiny = memory != Memory::Large;
     let mut random = fastrand::Rng::with_seed(seed);
     let (racks, second): (&[usize], _) = [(&[1, 1][..], 1), (&[2, 2], 2), (&[3], 2)][seed as usize % 3];
     let mut world = start(racks, LARGE_DISK);
@@ -62,6 +72,9 @@ fn after_partition(seed: u64, is_tiny: bool) -> (Vec<String>, u64) {
         assert!(!replies.is_empty() && !replies.contains('-'), "{replies}");
     }
     assert_eq!(counts(&world, 0).entries_overflowed > 0, is_tiny);
+    if memory == Memory::Exceeded {
+        [0, second].into_iter().for_each(|at| overflow_keys(&mut world, at));
+    }
     world.cuts.clear();
     keys(&mut world);
     let millis = world.wall_millis(0);
@@ -80,18 +93,51 @@ fn after_partition(seed: u64, is_tiny: bool) -> (Vec<String>, u64) {
 fn a_partition_ends_with_the_same_keys_with_a_large_and_a_tiny_memory() {
     let first: u64 = std::env::var("DYNOMITE_SEED").map_or(0, |seed| seed.parse().unwrap());
     for seed in (0..12).map(|number| first.wrapping_add(number)) {
-        let [(large, lost_by_large), (tiny, lost_by_tiny)] =
-            [false, true].map(|is_tiny| after_partition(seed, is_tiny));
+        let (large, lost_by_large) = after_partition(seed, Memory::Large);
         assert_eq!(large.iter().filter(|key| key.starts_with("extended")).count(), EXTENDED.len());
-        assert_eq!(large.iter().zip(&tiny).find(|(one, other)| one != other), None, "seed {seed}");
-        assert_eq!((large.len(), lost_by_large, lost_by_tiny), (tiny.len(), 0, 0), "seed {seed}");
+        for (tiny, lost_by_tiny) in [Memory::Tiny, Memory::Exceeded].map(|memory| after_partition(seed, memory)) {
+            assert_eq!(large.iter().zip(&tiny).find(|(one, other)| one != other), None, "seed {seed}");
+            assert_eq!((large.len(), lost_by_large, lost_by_tiny), (tiny.len(), 0, 0), "seed {seed}");
+        }
     }
 }
 
 #[test]
 fn without_the_updates_from_the_files_a_partition_loses_writes() {
-    let [right, wrong] = with_and_without(Rule::Recall, || after_partition(0, true).1);
-    assert!(right == 0 && wrong > 0, "{right} and {wrong}");
+    for (rule, memory) in [(Rule::Recall, Memory::Tiny), (Rule::RecallStamps, Memory::Exceeded)] {
+        let [right, wrong] = with_and_without(rule, || after_partition(0, memory).1);
+        assert!(right == 0 && wrong > 0, "{rule:?}: {right} and {wrong}");
+    }
+}
+
+#[test]
+fn a_partition_is_merged_exactly_although_its_keys_and_their_updates_exceed_the_memory() {
+    const KEYS: usize = 12_000;
+    // With the larger memory only the updates exceed their room.
+    for bytes_max in [256 << 10, 2 << 20] {
+        let mut world = start(&[1, 1], LARGE_DISK);
+        world.bytes_max = bytes_max;
+        world.restart_all(|_| {});
+        world.run(3000);
+        cut(&mut world, 1);
+        for (at, write) in [(0, "SET K 5"), (1, "SET K 0"), (0, "INCRBY K 1"), (1, "INCRBY K 10")] {
+            for first in (0..KEYS).step_by(200) {
+                let lines: Vec<_> = (first..first + 200).map(|key| write.replace('K', &format!("n{key}"))).collect();
+                send(&mut world, at, &lines.join(";"));
+                world.run(30);
+                assert_eq!(replies(&mut world, at).lines().filter(|line| !line.starts_with('-')).count(), 200);
+            }
+        }
+        for at in [0, 1].repeat(bytes_max / 40_000) {
+            send(&mut world, at, &filler(at));
+            world.run(30);
+        }
+        world.cuts.clear();
+        world.run(5000);
+        assert_eq!((keys(&mut world).len(), lost(&world)), (KEYS + 2, 0), "{bytes_max} bytes");
+        let wrong = (0..KEYS).filter(|key| read(&mut world, &format!("GET n{key}")) != "11").count();
+        assert_eq!(wrong, 0, "{bytes_max} bytes");
+    }
 }
 
 /// Writes five times the memory's limit, and adds 32 to the counter `n`.

@@ -4,7 +4,7 @@ use dynomite_log::rules::{Rule, WITHOUT};
 use dynomite_tests::resp::words;
 
 use crate::datastore::{Datastore, texts};
-use crate::histories::{QUORUM, cluster, isolate};
+use crate::histories::{QUORUM, cluster, isolate, values, with_and_without};
 use crate::shards::{ask, fill, replies};
 use crate::votes::at_quorum;
 use crate::world::World;
@@ -203,6 +203,61 @@ fn the_only_replica_of_a_datacenter_needs_no_other_one_after_a_decision_that_it_
         assert!(world.rests_after(2000), "fault {number}");
         assert_eq!(world.nodes[1].datastore.ask(&[b"GET", b"n"], millis), ["3"], "fault {number}");
     }
+}
+
+#[test]
+fn the_image_of_an_unlogged_entry_of_a_stream_displaces_no_earlier_entry() {
+    let [right, wrong] = with_and_without(Rule::ImageInsertion, || {
+        let mut world = cluster(&[1, 1], false);
+        ask(&mut world, 0, 0, &format!("{QUORUM};XADD s 1 f v"));
+        isolate(&mut world, 0);
+        assert_eq!(ask(&mut world, 1, 1, &format!("{QUORUM};XADD s 2 f v")), "+OK\r\n$3\r\n2-0\r\n");
+        world.send(0, 0, &words("XADD s 3 f v"));
+        while !world.nodes[0].to_datastore.iter().any(|batch| batch.windows(4).any(|word| word == b"XADD")) {
+            world.step();
+        }
+        world.nodes[0].paused_until = world.now + 21;
+        world.run(20);
+        world.kill(0, true);
+        world.start(0);
+        world.run(2000);
+        world.cuts.clear();
+        assert!(world.rests_after(4000));
+        let millis = world.wall_millis(0);
+        let lengths = [0, 1].map(|at| world.nodes[at].datastore.execute(&words("XLEN s"), millis));
+        assert!(lengths.iter().all(|length| length[..] == b":3\r\n"[..]), "{lengths:?}");
+        crate::outages::counts(&world, 1).effects_failed
+    });
+    // An effect that fails depends on a copy from a replica that has it.
+    assert_eq!((right, wrong), (0, 1));
+}
+
+#[test]
+fn a_rebuild_restores_the_key_of_a_decision_that_is_committed_afterwards() {
+    let [right, wrong] = with_and_without(Rule::RebuiltDecision, || {
+        let mut world = cluster(&[3], false);
+        let leader = world.leader().unwrap();
+        ask(&mut world, leader, 0, &format!("{QUORUM};SET old 1"));
+        let absent = (leader + 1) % 3;
+        world.kill(absent, true);
+        isolate(&mut world, leader);
+        world.send(leader, 0, &words("SET new 1"));
+        world.run(2500);
+        let millis = world.wall_millis(0);
+        assert_eq!(world.nodes[leader].datastore.execute(&words("DEL new"), millis)[..], b":1\r\n"[..]);
+        world.cuts.clear();
+        // The rebuild needs a source, and begins before the next election.
+        let has_begun = (0..1000).any(|_| {
+            world.run(1);
+            world.rebuild(leader)
+        });
+        assert!(has_begun);
+        world.run(3000);
+        world.start(absent);
+        world.run(3000);
+        values(&mut world, "new").concat()
+    });
+    assert_eq!([right, wrong], ["111", "11"]);
 }
 
 /// Returns the cursor and the keys of a reply to SCAN.

@@ -39,6 +39,8 @@ pub enum Branch {
     RebuildingForerunner,
     /// A key that waits for skipped writes gets an earlier effect, which cannot be merged with them.
     LateEffectAfterSkip,
+    /// A late entry is concurrent with writes of which only the files know.
+    RecalledStamps,
 }
 
 /// The rare events at the writers of one thread.

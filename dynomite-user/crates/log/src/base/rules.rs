@@ -25,6 +25,8 @@ pub enum Rule {
     Probe,
     /// The effects that an image does not contain are merged into it.
     ImageReplay,
+    /// Such an effect inserts its entry of a stream, even if no other effect is concurrent with it.
+    ImageInsertion,
     /// The updates of an element that its image does not contain are repeated behind it.
     ElementReplay,
     /// Of two images the later one counts.
@@ -35,6 +37,8 @@ pub enum Rule {
     Spare,
     /// A derived effect waits for a copy of its key, if an earlier one has overtaken a copy.
     Overtaken,
+    /// A rebuild copies the keys of the open decisions that its datastore has executed.
+    RebuiltDecision,
     /// The keys of a batch whose reply was lost need a copy.
     LostReply,
     /// An entry stays until all replicas have it.
@@ -113,6 +117,8 @@ pub enum Rule {
     Reduction,
     /// The files give back the reduced updates that a late effect would undo.
     Recall,
+    /// The files give back the stamps of the keys that the log has forgotten.
+    RecallStamps,
     /// A replica that never had the entries of an outage leaves their conflicts to one that has their stamps.
     Newcomer,
     /// A decision does not wait for the writes of another datacenter.

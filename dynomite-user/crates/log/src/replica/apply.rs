@@ -246,8 +246,7 @@ impl Applier<'_> {
         if dropped != Dropped::Reduced {
             return self.window.merge(entry, effect, now);
         }
-        let recalled = self.recall.get(&effect.key, entry.stamp());
-        self.window.merge_with_reduced(&self.state.source().reduced, recalled, entry, effect, now)
+        self.merge_with_reduced(entry, effect, now)
     }
 
     /// A flush overwrites every key, so the effects with later stamps are executed again.

@@ -56,6 +56,14 @@ impl ReplicaState {
         }
     }
 
+    /// Returns true if an entry has not seen dropped writes of which only the files know.
+    pub fn needs_files_for(&self, entry: &Entry) -> bool {
+        self.phase.is_whole()
+            && self.rewind.is_none()
+            && self.dropped_unseen_by(entry) == Dropped::Unknown
+            && self.log.has_files_after(&entry.seen)
+    }
+
     /// Returns true if the log has forgotten keys in a long outage. Millions of writes may meet them, so their keys wait as stale ones.
     pub fn has_forgotten_keys(&self) -> bool {
         self.source().reduced.is_active() && self.phase.is_whole()

@@ -1,13 +1,20 @@
-//! Reads the reduced updates of some keys back from the files, for a late effect after which the conflict rules repeat them.
+//! Reads back from the files what the merge of late effects needs to know of the reduced entries: the updates that the
+//! conflict rules repeat, and the stamps of keys that the log has forgotten.
 //!
-//! One *pass* through the files serves all such keys of the waiting entries, and their updates stay until the outage ends. If
-//! they take too much memory or too many passes, only the keys that no copy can mend are recalled, and at last none.
+//! One *pass* through the files serves as many keys of the waiting entries as fit in the memory. If the updates for a
+//! single entry do not fit, or the passes take too long, only the keys that no copy can mend are recalled, and at last none.
+
+mod stamps;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use self::stamps::Stamps;
+use crate::base::coverage::Branch;
+use crate::base::key_table::KeyTable;
 use crate::base::rules::Rule;
+use crate::merge::reduced::Reduced;
 use crate::merge::{History, Need};
 use crate::model::effect::Effect;
 use crate::model::entry::Entry;
@@ -17,13 +24,17 @@ use crate::storage::record::FilePiece;
 use crate::storage::walk::Walk;
 use crate::transport::view::View;
 
-/// The updates may take a quarter of the log's memory, or this size.
 const BYTES_MIN: usize = 4 << 20;
 /// The memory that an update takes beside its command.
 const OVERHEAD_BYTES: usize = 256;
 /// The passes may read so many times the size of the files, or of `FILES_BYTES_MIN`.
-const PASSES_MAX: u64 = 4;
+const PASSES_MAX: u64 = 256;
 const FILES_BYTES_MIN: u64 = 256 << 20;
+
+/// Returns the memory that the updates may take. The stamps may take as much.
+pub fn room_for_recall(view: &View) -> usize {
+    BYTES_MIN.max(view.bytes_max / 4)
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 enum Scope {
@@ -43,18 +54,28 @@ struct Recalled {
 
 #[derive(Clone, Default)]
 pub struct Recall {
-    keys: BTreeMap<Bytes, Recalled>,
-    /// The pass in progress, and the log's floor at its start.
+    /// The pass in progress, and the log's floor at its start. It reads either stamps or updates.
     pass: Option<(Walk, Vector)>,
-    scope: Scope,
-    bytes: usize,
     bytes_read: u64,
+    stamps: Option<Stamps>,
+    has_given_up_stamps: bool,
+    keys: BTreeMap<Bytes, Recalled>,
+    /// The memory of `keys`.
+    bytes: usize,
+    /// The limit for the keys of one pass for updates. `None`: all updates have fitted so far.
+    keys_max: Option<usize>,
+    scope: Scope,
 }
 
 impl Recall {
     /// Returns the reduced effects on a key, if they include all with a later stamp than this one.
     pub fn get(&self, key: &[u8], stamp: Stamp) -> Option<&History> {
         self.keys.get(key).filter(|one| one.is_complete && one.after <= stamp).map(|one| &one.history)
+    }
+
+    /// Returns a table of reduced keys that is complete for these effects.
+    pub fn stamps_for(&self, mut effects: impl Iterator<Item = Effect>) -> Option<&Reduced> {
+        self.stamps.as_ref().filter(|stamps| effects.all(|effect| stamps.covers(&effect))).map(|one| &one.reduced)
     }
 
     pub fn covers(&self, need: Need) -> bool {
@@ -65,13 +86,25 @@ impl Recall {
         }
     }
 
+    pub fn covers_stamps(&self) -> bool {
+        !self.has_given_up_stamps && Rule::RecallStamps.holds()
+    }
+
+    pub fn keys_max(&self) -> usize {
+        self.keys_max.unwrap_or(usize::MAX)
+    }
+
     pub fn walk(&self) -> Option<&Walk> {
         self.pass.as_ref().map(|(walk, _)| walk)
     }
 
-    /// Begins a pass for these keys, each with the stamp of its earliest late effect.
-    pub fn begin(&mut self, keys: BTreeMap<Bytes, Stamp>, walk: Walk, floor: &Vector) {
+    /// Begins a pass for the updates of these keys, each with the stamp of its earliest late effect.
+    pub fn begin(&mut self, keys: BTreeMap<Bytes, Stamp>, walk: Walk, floor: &Vector, view: &View) {
         tracing::debug!("reads the updates of {} keys back from the files", keys.len());
+        // Earlier updates may spare a pass, but must leave room for this one.
+        if self.bytes > room_for_recall(view) / 4 {
+            self.forget_updates();
+        }
         for (key, after) in keys {
             self.bytes += key.len() + OVERHEAD_BYTES;
             let recalled = Recalled { after, history: History::default(), is_complete: false };
@@ -80,8 +113,23 @@ impl Recall {
         self.pass = Some((walk, floor.clone()));
     }
 
-    /// Takes an effect that leaves the memory, or that a pass has read.
+    /// Begins a pass for the stamps of these keys, which replace the earlier ones.
+    pub fn begin_stamps(&mut self, keys: KeyTable, walk: Walk, floor: &Vector) {
+        tracing::debug!("reads the stamps of {} keys back from the files", keys.len());
+        Branch::RecalledStamps.record_if(|| true);
+        self.stamps = Some(Stamps::new(keys, walk.position()));
+        self.pass = Some((walk, floor.clone()));
+    }
+
+    /// Takes an effect that leaves the memory.
     pub fn add(&mut self, entry: &Entry, effect: &Effect, view: &View) {
+        if let Some(stamps) = &mut self.stamps {
+            stamps.add(entry, effect, room_for_recall(view));
+        }
+        self.add_update(entry, effect, view);
+    }
+
+    fn add_update(&mut self, entry: &Entry, effect: &Effect, view: &View) {
         let Some(recalled) = self.keys.get_mut(&effect.key) else { return };
         if !effect.has_key() || effect.overwrites() || effect.is_image() || entry.stamp() <= recalled.after {
             return;
@@ -90,16 +138,43 @@ impl Recall {
         let [key, command] = [&effect.key, &effect.command].map(|bytes| Bytes::copy_from_slice(bytes));
         self.bytes += command.len() + OVERHEAD_BYTES;
         recalled.history.add(entry, &Effect { key, command, ..*effect });
-        if self.bytes > BYTES_MIN.max(view.bytes_max / 4) {
-            self.give_up();
+        if self.bytes > room_for_recall(view) {
+            self.on_overflow();
         }
     }
 
-    /// Forgets all updates, and recalls fewer keys from now on.
+    /// The updates take too much memory, so the next pass takes fewer keys.
+    fn on_overflow(&mut self) {
+        let asked = self.keys.values().filter(|one| !one.is_complete).count();
+        self.forget_updates();
+        if asked == 0 {
+            return;
+        }
+        if self.keys_max == Some(0) {
+            return self.give_up();
+        }
+        self.pass = None;
+        self.keys_max = Some(asked.min(self.keys_max()) / 2);
+    }
+
+    fn forget_updates(&mut self) {
+        self.keys.clear();
+        self.bytes = 0;
+    }
+
+    /// Ends the pass in progress, and recalls fewer keys from now on.
     pub fn give_up(&mut self) {
-        let scope = if let Scope::All = self.scope { Scope::Elements } else { Scope::Nothing };
-        tracing::debug!("the files cannot give all updates back, so the scope becomes {scope:?}");
-        *self = Recall { scope, ..Recall::default() };
+        self.pass = None;
+        if self.stamps.take_if(|stamps| !stamps.is_complete).is_some() {
+            tracing::debug!("the files cannot give the stamps back");
+            self.has_given_up_stamps = true;
+            return;
+        }
+        self.scope = if let Scope::All = self.scope { Scope::Elements } else { Scope::Nothing };
+        tracing::debug!("the files cannot give all updates back, so the scope becomes {:?}", self.scope);
+        self.forget_updates();
+        self.keys_max = None;
+        self.bytes_read = 0;
     }
 
     pub fn on_file_piece(&mut self, piece: FilePiece, bytes: &[u8], archive: &Archive, view: &View) {
@@ -111,18 +186,32 @@ impl Recall {
         self.bytes_read += bytes.len() as u64;
         for entry in &entries {
             for effect in entry.effects() {
-                if self.keys.get(&effect.key).is_some_and(|one| !one.is_complete) {
-                    self.add(entry, &effect, view);
+                if let Some(stamps) = self.stamps.as_mut().filter(|stamps| !stamps.is_complete) {
+                    stamps.add(entry, &effect, room_for_recall(view));
+                } else if self.keys.get(&effect.key).is_some_and(|one| !one.is_complete) {
+                    self.add_update(entry, &effect, view);
                 }
             }
         }
+        // An overflow has ended the pass.
+        if self.pass.is_none() {
+            return;
+        }
         if is_last {
-            self.pass = None;
-            for recalled in self.keys.values_mut() {
-                recalled.is_complete = true;
-            }
+            self.complete_pass();
         } else if self.bytes_read > PASSES_MAX * archive.disk_bytes().max(FILES_BYTES_MIN) {
             self.give_up();
         }
+    }
+
+    fn complete_pass(&mut self) {
+        self.pass = None;
+        if let Some(stamps) = &mut self.stamps {
+            stamps.is_complete = true;
+        }
+        for recalled in self.keys.values_mut() {
+            recalled.is_complete = true;
+        }
+        self.keys_max = self.keys_max.map(|max| max.saturating_add(max / 4 + 1));
     }
 }

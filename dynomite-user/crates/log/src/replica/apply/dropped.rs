@@ -7,31 +7,60 @@ use bytes::Bytes;
 use super::steps::Step;
 use super::{Applier, is_remote, mismatch};
 use crate::base::coverage::Branch;
+use crate::base::key_table::KeyTable;
 use crate::base::rules::Rule;
 use crate::context::Context;
-use crate::merge::Need;
-use crate::merge::reduced::Dropped;
+use crate::merge::reduced::{Dropped, Reduced};
+use crate::merge::{Merged, Need};
 use crate::model::effect::{Effect, Kind};
 use crate::model::entry::Entry;
 use crate::model::members::Member;
 use crate::repair::key::Cause;
 use crate::replica::batches::flight::Flight;
+use crate::storage::recall::room_for_recall;
 use crate::storage::stale::Staleness;
 use crate::storage::walk::Walk;
 use crate::transport::view::View;
 
 /// The search for the keys of one pass through the files ends after so many effects.
 const LOOKAHEAD_EFFECTS: usize = 50_000;
+/// A search for forgotten keys merges no effect, so it can go further in the same time.
+const STAMPS_LOOKAHEAD_EFFECTS: usize = 200_000;
 
 impl Applier<'_> {
+    /// Returns the stamps for these effects of an entry, if the log has forgotten them and the files have given them back.
+    fn recalled_stamps(&self, entry: &Entry, effects: impl Iterator<Item = Effect>) -> Option<&Reduced> {
+        self.state.needs_files_for(entry).then(|| self.recall.stamps_for(effects)).flatten()
+    }
+
+    fn reduced_for(&self, entry: &Entry, effect: &Effect) -> &Reduced {
+        self.recalled_stamps(entry, std::iter::once(effect.clone())).unwrap_or(&self.state.source().reduced)
+    }
+
+    /// Returns what the log and the recalled stamps say of the dropped writes that an entry has not seen.
+    fn dropped_for(&self, entry: &Entry) -> Dropped {
+        let dropped = self.state.dropped_unseen_by(entry);
+        if dropped != Dropped::Unknown {
+            return dropped;
+        }
+        let stamps = self.recalled_stamps(entry, entry.effects());
+        stamps.map_or(dropped, |stamps| stamps.unseen_by(entry, self.state.log.floor()))
+    }
+
+    pub fn merge_with_reduced(&self, entry: &Entry, effect: Effect, now: u64) -> Merged {
+        let (reduced, recalled) = (self.reduced_for(entry, &effect), self.recall.get(&effect.key, entry.stamp()));
+        self.window.merge_with_reduced(reduced, recalled, entry, effect, now)
+    }
+
     /// Returns why the merge of an effect needs updates that are reduced.
     fn need_of(&self, entry: &Entry, effect: &Effect, view: &View) -> Option<Need> {
-        let reduced = &self.state.source().reduced;
-        if !effect.has_key() || effect.is_image() || reduced.get(&effect.key)?.last < entry.stamp() {
+        if !effect.has_key() || effect.is_image() {
             return None;
         }
-        let recalled = self.recall.get(&effect.key, entry.stamp());
-        self.window.merge_with_reduced(reduced, recalled, entry, effect.clone(), view.wall_micros / 1000).need
+        if self.reduced_for(entry, effect).get(&effect.key)?.last < entry.stamp() {
+            return None;
+        }
+        self.merge_with_reduced(entry, effect.clone(), view.wall_micros / 1000).need
     }
 
     fn needs_recall(&self, entry: &Entry, effect: &Effect, view: &View) -> bool {
@@ -40,14 +69,47 @@ impl Applier<'_> {
             && self.repair.queue.stale().get(&effect.key).is_none()
     }
 
-    /// Asks the files for the updates that the merge of an entry needs. Returns false while the entry must wait for them.
+    /// Asks the files for what the merge of an entry needs. Returns false while the entry must wait for that.
     #[inline]
     pub fn prepare_recall(&mut self, entry: &Entry, flight: &Flight, view: &View) -> bool {
-        let log = &self.state.log;
-        if !log.reduced.is_active() || self.state.rewind.is_some() || !self.state.phase.is_whole() {
+        if !self.state.log.reduced.is_active() || self.state.rewind.is_some() || !self.state.phase.is_whole() {
             return true;
         }
-        if self.state.dropped_unseen_by(entry) != Dropped::Reduced || !log.has_files_after(&entry.seen) {
+        self.prepare_stamps(entry, flight, view) && self.prepare_updates(entry, flight, view)
+    }
+
+    fn prepare_stamps(&mut self, entry: &Entry, flight: &Flight, view: &View) -> bool {
+        let log = &self.state.log;
+        if !self.state.needs_files_for(entry) || !self.recall.covers_stamps() {
+            return true;
+        }
+        if !entry.effects().any(|effect| effect.has_key()) || self.recall.stamps_for(entry.effects()).is_some() {
+            return true;
+        }
+        if self.recall.walk().is_some() {
+            return false;
+        }
+        // The pass begins with the first reduced entry, because the waiting entries of other replicas may have seen less.
+        let Some(walk) = log.files_from().and_then(|first| Walk::after(&first, &log.archive)) else { return true };
+        let mut keys = KeyTable::default();
+        for effect in entry.effects() {
+            keys.insert(&effect.key, &[]);
+        }
+        let following = log.beyond(&flight.applied).filter(|late| self.state.needs_files_for(late));
+        for effect in following.flat_map(|late| late.effects()).take(STAMPS_LOOKAHEAD_EFFECTS) {
+            // The table of the stamps has these names again.
+            if keys.bytes() > room_for_recall(view) / 3 {
+                break;
+            }
+            keys.insert(&effect.key, &[]);
+        }
+        self.recall.begin_stamps(keys, walk, log.floor());
+        false
+    }
+
+    fn prepare_updates(&mut self, entry: &Entry, flight: &Flight, view: &View) -> bool {
+        let log = &self.state.log;
+        if self.dropped_for(entry) != Dropped::Reduced || !log.has_files_after(&entry.seen) {
             return true;
         }
         self.cover(entry, &self.state.reached(&flight.applied));
@@ -61,20 +123,23 @@ impl Applier<'_> {
         let following = log.beyond(&flight.applied).flat_map(|one| one.effects().map(move |effect| (&**one, effect)));
         let mut keys = BTreeMap::new();
         for (late, effect) in entry.effects().map(|effect| (entry, effect)).chain(following.take(LOOKAHEAD_EFFECTS)) {
+            if keys.len() >= self.recall.keys_max() && !std::ptr::eq(late, entry) {
+                break;
+            }
             // The pass leaves out the entries that the first one has seen.
             if late.stamp() >= entry.stamp() && self.needs_recall(late, &effect, view) {
                 let earliest = keys.entry(effect.key).or_insert(late.stamp());
                 *earliest = late.stamp().min(*earliest);
             }
         }
-        self.recall.begin(keys, walk, log.floor());
+        self.recall.begin(keys, walk, log.floor(), view);
         false
     }
 
     /// Returns what is known of the dropped writes that the next entry has not seen. Its keys that need a copy become stale
     /// before any effect, so that no part of a transaction is left out.
     pub fn begin_entry(&mut self, entry: &Entry, cx: &mut Context) -> Dropped {
-        let dropped = self.state.dropped_unseen_by(entry);
+        let dropped = self.dropped_for(entry);
         if dropped == Dropped::Reduced {
             for effect in entry.effects() {
                 if self.need_of(entry, &effect, cx).is_some_and(Need::is_for_copy) {
@@ -128,10 +193,10 @@ impl Applier<'_> {
     /// Returns what is known of the dropped writes that concern one effect of an entry. `None`: the effect is left out.
     #[inline]
     pub fn screen(&mut self, entry: &Entry, dropped: Dropped, effect: &Effect, cx: &mut Context) -> Option<Dropped> {
-        let reduced = &self.state.source().reduced;
         if dropped == Dropped::Nothing || !effect.has_key() {
             return Some(Dropped::Nothing);
         }
+        let reduced = self.reduced_for(entry, effect);
         let written = reduced.get(&effect.key).unwrap_or_default();
         let keeps_own_value = if dropped == Dropped::Reduced {
             self.repair.queue.stale().get(&effect.key) >= Some(Staleness::Ahead)

@@ -101,6 +101,10 @@ impl Applier<'_> {
             for (entry, effect) in missing.iter().filter(|(_, effect)| !effect.is_image()) {
                 let mut merged = history.merge(entry, effect.clone(), cx.wall_micros / 1000);
                 merged.setting.is_remote = is_remote(entry, cx);
+                // The copy may have a higher id that no effect shows, such as that of an unlogged write. XADD would fail then.
+                if effect.head.kind == Kind::StreamAdd && !restore.is_deletion() && Rule::ImageInsertion.holds() {
+                    merged.setting.is_concurrent = true;
+                }
                 sequence.push(merged);
                 history.add(entry, effect);
             }

@@ -6,10 +6,10 @@
 
 use bytes::Bytes;
 
-use crate::base::rules::invariant;
+use crate::base::rules::{Rule, invariant};
 use crate::context::Context;
 use crate::datastore::scan::START;
-use crate::model::effect::FUNCTIONS;
+use crate::model::effect::{Effect, FUNCTIONS};
 use crate::model::entry::Entry;
 use crate::model::marker::Marker;
 use crate::model::position::{NodeId, Vector};
@@ -139,6 +139,12 @@ impl Replica {
         }
         self.state.identity.set_unlogged(unlogged);
         self.repair.queue.suspect(FUNCTIONS, Cause::Rebuild, cx);
+        // An open decision is not executed again. If this datastore has lost its keys, neither scan would list them.
+        let reached = self.state.reached(&self.state.applied);
+        let is_unlisted = |effect: &Effect| effect.has_key() && Rule::RebuiltDecision.holds();
+        for (_, effect) in self.state.effects_between(&self.state.applied, &reached, is_unlisted) {
+            self.repair.queue.suspect(&effect.key, Cause::Rebuild, cx);
+        }
         let step = Rebuild::TheirKeys {
             source,
             after: self.state.applied.clone(),
