@@ -3,7 +3,8 @@
 //! A schedule stays within what replication promises to survive, so that every anomaly is a fault of the product. Nodes
 //! keep their disks, and only one datastore ever loses its data or the end of its file. Only the host of that
 //! datastore is ever destroyed, flushed, or restored from a snapshot. A clock that is far ahead expires keys, so of two
-//! replicas only that host gets one.
+//! replicas only that host gets one. A host that leaves takes a copy of its keys along, so the only other copy stays
+//! intact until that change is complete.
 
 use fastrand::Rng;
 
@@ -19,6 +20,8 @@ const CHANGES: usize = 3;
 /// Faults begin for so long after the start of each change.
 const CHANGE_MS: u64 = 2500;
 const FAR_SECONDS: i64 = 3600;
+/// Stands for the host that may lose its data, while none may.
+const NO_HOST: usize = usize::MAX;
 
 /// The kind of cluster that a seed draws.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -119,11 +122,15 @@ fn changes(random: &mut Rng, scenario: &mut Scenario) -> Vec<Step> {
         let change = std::iter::repeat_with(|| change(random, scenario, &mut ring, fragile)).flatten().next();
         steps.extend(change.expect("the draws have no end"));
         let hosts = Vec::from_iter(ring.members.clone());
+        let mut lossy = fragile;
         if let Some(Step::Leave(host)) = steps.last() {
             ring.members.remove(host);
+            if racks == 2 && ring.places[*host].rack != ring.places[fragile].rack {
+                lossy = NO_HOST;
+            }
         }
         steps.push(Step::Wait(random.u64(0..500)));
-        steps.extend(faults(random, scenario, &hosts, fragile, CHANGE_MS));
+        steps.extend(faults(random, scenario, &hosts, lossy, CHANGE_MS));
         steps.push(Step::Changed);
     }
     steps
