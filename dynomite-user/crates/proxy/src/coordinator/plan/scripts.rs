@@ -162,6 +162,8 @@ mod tests {
 
     /// Sends a line of a new client and returns the result.
     fn asked(coordinator: &mut Coordinator, c_nodes: &[u32], line: &str) -> String {
+        // The previous client would keep its turn, because nothing answers its script.
+        coordinator.disconnect(CLIENT);
         coordinator.connect(CLIENT, Requester::Client, Moment(0));
         ask(coordinator, c_nodes, line, |coordinator, request, recorder| {
             coordinator.on_request(CLIENT, request, Moment(0), recorder);
