@@ -146,7 +146,9 @@ fn a_removal_that_has_found_no_key_does_not_overrule_the_other_side() {
 
 #[test]
 fn sides_that_have_forgotten_their_keys_keep_the_later_writes_and_a_flush() {
-    for forgetting in [&[0][..], &[2], &[0, 2]] {
+    let sides = [&[0][..], &[2], &[0, 2]];
+    for (forgetting, without) in sides.into_iter().flat_map(|one| [(one, None), (one, Some(Rule::RecallStamps))]) {
+        WITHOUT.set(without);
         let mut world = start(&[2, 2], LARGE_DISK);
         ask(&mut world, 0, 0, "SET flushed 1");
         cut(&mut world, 2);
@@ -159,7 +161,9 @@ fn sides_that_have_forgotten_their_keys_keep_the_later_writes_and_a_flush() {
         assert!(serves_while_catching_up(&mut world, &[1, 3], "dc_one"), "{forgetting:?}");
         assert_eq!(keys(&mut world).len(), 204, "{forgetting:?}");
         assert_eq!(read(&mut world, "MGET one other own served"), "later later 0 200", "{forgetting:?}");
-        assert_eq!(lost(&world), 0, "{forgetting:?}");
+        // Without the stamps from the files a loss is reported, but the keys of one side only are in no report.
+        let expected = if without.is_none() { 0..1 } else { u64::from(forgetting.len() == 2)..10 };
+        assert!(expected.contains(&lost(&world)), "{} with {forgetting:?}, without {without:?}", lost(&world));
     }
 }
 
