@@ -169,6 +169,19 @@ fn one_of_two_replicas_gets_its_keys_back_when_its_clock_is_set_back() {
     assert_eq!(keys(&mut world), ["session"]);
 }
 
+/// The node measures its datastore's clock periodically, so that clock seems to be behind after the host's is set back last.
+#[test]
+fn a_clock_that_is_behind_on_its_way_back_causes_no_report_of_a_loss() {
+    let mut world = cluster(&[2], false);
+    assert_eq!(ask(&mut world, 0, 0, "SET session kept EX 600"), "+OK\r\n");
+    for jump in [YEAR, -YEAR, 0] {
+        world.nodes[1].jump = jump;
+        world.run(2000);
+    }
+    assert_eq!([0, 1].map(|at| status(&world, at).loss.entries), [0, 0]);
+    assert_eq!(values(&mut world, "session"), ["kept", "kept"]);
+}
+
 #[test]
 fn a_rebuild_does_not_take_over_what_a_wrong_clock_has_expired() {
     for (ahead, is_third_down) in [(0, false), (1, false), (0, true), (1, true)] {

@@ -93,6 +93,11 @@ fn epoch(wall_micros: u64, at: Moment) -> i64 {
     i64::try_from(wall_micros).unwrap_or(i64::MAX) - (at.0 / 1000).cast_signed()
 }
 
+/// Returns true if a datastore with this `Clocks::ahead_until` may lack keys that still live at this time.
+pub fn has_expired_live_keys(ahead_until: u64, wall_micros: u64) -> bool {
+    ahead_until > wall_micros.saturating_add_signed(RIGHT_MICROS) / 1_000_000
+}
+
 impl Sample {
     /// Returns by how much a clock is certain to differ from this one.
     fn distance(self, epoch: i64) -> i64 {
@@ -207,7 +212,7 @@ impl Clocks {
 
     /// Returns true if the clock was ahead and has been set back, so that the datastore lacks keys that still live.
     pub fn was_ahead(&self, wall_micros: u64) -> bool {
-        self.ahead_until > wall_micros.saturating_add_signed(RIGHT_MICROS) / 1_000_000
+        has_expired_live_keys(self.ahead_until, wall_micros)
     }
 
     /// The datastore gets all keys again.

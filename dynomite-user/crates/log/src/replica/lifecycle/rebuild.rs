@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::base::rules::{Rule, invariant};
 use crate::context::Context;
 use crate::datastore::scan::START;
+use crate::model::clocks::has_expired_live_keys;
 use crate::model::effect::{Effect, FUNCTIONS};
 use crate::model::entry::Entry;
 use crate::model::marker::Marker;
@@ -19,7 +20,7 @@ use crate::repair::resync::ResyncCause;
 use crate::replica::Replica;
 use crate::state::identity::Unlogged;
 use crate::state::phase::{Rebuild, Stage, Survey};
-use crate::transport::message::{Content, FileState, Message};
+use crate::transport::message::{Content, FileState, Message, ReplicaReport};
 use crate::transport::pull::{ANSWER_TIMEOUT, Pull};
 use crate::transport::view::View;
 
@@ -50,13 +51,14 @@ impl Replica {
         if !cx.clocks.was_ahead(cx.wall_micros) || !self.state.phase.is_whole() {
             return;
         }
+        // One of two replicas also takes its right clock for ahead while the other clock is behind. That has cost it no key.
+        let was_ahead = |report: &ReplicaReport| has_expired_live_keys(report.history.ahead_until, cx.wall_micros);
         let needs_keys = |id| {
             cx.peers.report(id, cx.now).is_some_and(|one| {
-                let was_ahead = one.history.ahead_until > 0 && cx.clocks.is_right(id);
-                was_ahead || matches!(one.content, Content::Partial { .. })
+                was_ahead(one) && cx.clocks.is_right(id) || matches!(one.content, Content::Partial { .. })
             })
         };
-        if cx.sources().any(|(member, report)| cx.clocks.is_right(member.id) && report.history.ahead_until == 0) {
+        if cx.sources().any(|(member, report)| cx.clocks.is_right(member.id) && !was_ahead(report)) {
             self.require_full_resync(ResyncCause::ClockWasAhead, cx);
         } else if cx.others().all(|member| needs_keys(member.id)) {
             self.repair.losses.report_loss(
