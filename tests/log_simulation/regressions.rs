@@ -24,6 +24,7 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (WIDE + 9917, &[], &[Branch::ExtensionAfterReply]),
     (STABLE + 720_000_931, &[], &[Branch::RebuildingForerunner]),
     (STABLE + 720_006_003, &[], &[Branch::LateEffectAfterSkip]),
+    (STABLE + 720_001_571, &[], &[Branch::RecalledStamps]),
     // An evicting datastore is flushed before its first keys are counted.
     (STABLE + 720_006_039, &[], &[]),
     // A witness begins its own rebuild while it is asked for a sample.

@@ -44,6 +44,16 @@ enum Scope {
     Nothing,
 }
 
+#[derive(Clone, Default)]
+enum RecalledStamps {
+    #[default]
+    Unasked,
+    Reading(Stamps),
+    Complete(Stamps),
+    /// The files cannot give the stamps back.
+    GivenUp,
+}
+
 #[derive(Clone)]
 struct Recalled {
     /// The history has the reduced effects with later stamps than this one.
@@ -57,8 +67,7 @@ pub struct Recall {
     /// The pass in progress, and the log's floor at its start. It reads either stamps or updates.
     pass: Option<(Walk, Vector)>,
     bytes_read: u64,
-    stamps: Option<Stamps>,
-    has_given_up_stamps: bool,
+    stamps: RecalledStamps,
     keys: BTreeMap<Bytes, Recalled>,
     /// The memory of `keys`.
     bytes: usize,
@@ -75,7 +84,8 @@ impl Recall {
 
     /// Returns a table of reduced keys that is complete for these effects.
     pub fn stamps_for(&self, mut effects: impl Iterator<Item = Effect>) -> Option<&Reduced> {
-        self.stamps.as_ref().filter(|stamps| effects.all(|effect| stamps.covers(&effect))).map(|one| &one.reduced)
+        let RecalledStamps::Complete(stamps) = &self.stamps else { return None };
+        effects.all(|effect| stamps.concerns(&effect)).then_some(&stamps.reduced)
     }
 
     pub fn covers(&self, need: Need) -> bool {
@@ -87,7 +97,7 @@ impl Recall {
     }
 
     pub fn covers_stamps(&self) -> bool {
-        !self.has_given_up_stamps && Rule::RecallStamps.holds()
+        !matches!(self.stamps, RecalledStamps::GivenUp) && Rule::RecallStamps.holds()
     }
 
     pub fn keys_max(&self) -> usize {
@@ -117,13 +127,13 @@ impl Recall {
     pub fn begin_stamps(&mut self, keys: KeyTable, walk: Walk, floor: &Vector) {
         tracing::debug!("reads the stamps of {} keys back from the files", keys.len());
         Branch::RecalledStamps.record_if(|| true);
-        self.stamps = Some(Stamps::new(keys, walk.position()));
+        self.stamps = RecalledStamps::Reading(Stamps::new(keys, walk.position()));
         self.pass = Some((walk, floor.clone()));
     }
 
     /// Takes an effect that leaves the memory.
     pub fn add(&mut self, entry: &Entry, effect: &Effect, view: &View) {
-        if let Some(stamps) = &mut self.stamps {
+        if let RecalledStamps::Reading(stamps) | RecalledStamps::Complete(stamps) = &mut self.stamps {
             stamps.add(entry, effect, room_for_recall(view));
         }
         self.add_update(entry, effect, view);
@@ -165,9 +175,9 @@ impl Recall {
     /// Ends the pass in progress, and recalls fewer keys from now on.
     pub fn give_up(&mut self) {
         self.pass = None;
-        if self.stamps.take_if(|stamps| !stamps.is_complete).is_some() {
+        if let RecalledStamps::Reading(_) = self.stamps {
             tracing::debug!("the files cannot give the stamps back");
-            self.has_given_up_stamps = true;
+            self.stamps = RecalledStamps::GivenUp;
             return;
         }
         self.scope = if let Scope::All = self.scope { Scope::Elements } else { Scope::Nothing };
@@ -186,7 +196,7 @@ impl Recall {
         self.bytes_read += bytes.len() as u64;
         for entry in &entries {
             for effect in entry.effects() {
-                if let Some(stamps) = self.stamps.as_mut().filter(|stamps| !stamps.is_complete) {
+                if let RecalledStamps::Reading(stamps) = &mut self.stamps {
                     stamps.add(entry, &effect, room_for_recall(view));
                 } else if self.keys.get(&effect.key).is_some_and(|one| !one.is_complete) {
                     self.add_update(entry, &effect, view);
@@ -206,9 +216,10 @@ impl Recall {
 
     fn complete_pass(&mut self) {
         self.pass = None;
-        if let Some(stamps) = &mut self.stamps {
-            stamps.is_complete = true;
-        }
+        self.stamps = match std::mem::take(&mut self.stamps) {
+            RecalledStamps::Reading(stamps) => RecalledStamps::Complete(stamps),
+            other => other,
+        };
         for recalled in self.keys.values_mut() {
             recalled.is_complete = true;
         }

@@ -11,7 +11,6 @@ pub struct Stamps {
     /// The keys that were asked for, without values. `reduced` has those that a dropped entry has written.
     keys: KeyTable,
     pub reduced: Reduced,
-    pub is_complete: bool,
 }
 
 impl Stamps {
@@ -19,15 +18,11 @@ impl Stamps {
     pub fn new(keys: KeyTable, position: &Vector) -> Stamps {
         let mut reduced = Reduced::default();
         reduced.begin(position);
-        Stamps { keys, reduced, is_complete: false }
-    }
-
-    pub fn covers(&self, effect: &Effect) -> bool {
-        self.is_complete && self.concerns(effect)
+        Stamps { keys, reduced }
     }
 
     /// A flush has no key, and concerns all of them.
-    fn concerns(&self, effect: &Effect) -> bool {
+    pub fn concerns(&self, effect: &Effect) -> bool {
         !effect.has_key() || self.keys.get(&effect.key).is_some()
     }
 
