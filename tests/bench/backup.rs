@@ -18,7 +18,6 @@ const BATCH: usize = 1000;
 const SAMPLE_PERIOD: Duration = Duration::from_millis(20);
 
 pub fn run(args: &Args) -> Result<()> {
-    ensure!(args.dynomite.is_none(), "this benchmark takes its daemon from DYNOMITE_BINARY");
     let keys = args.keys.map_or(if args.quick { 20_000 } else { 1_000_000 }, usize::from);
     let root = tempfile::tempdir()?;
     let backup = root.path().join("backup");

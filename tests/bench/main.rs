@@ -195,6 +195,9 @@ fn main() -> Result<()> {
     ensure!(args.keys.is_none() || takes_keys, "only `backup`, `rebuild` and `absence --cut` take --keys");
     let takes_release = matches!(args.what, Benchmark::Bullmq | Benchmark::Cluster);
     ensure!(args.release.is_none() || takes_release, "only `bullmq` and `cluster` take --release");
+    if let Some(daemon) = &args.dynomite {
+        dynomite_tests::node::use_daemon(std::path::absolute(daemon)?);
+    }
     match args.what {
         Benchmark::Node => node::run(&args),
         Benchmark::Proxies => proxies::run(&args),

@@ -396,12 +396,15 @@ pub fn serves(address: SocketAddr, kind: Kind) -> bool {
 
 /// Returns the daemon to test: `DYNOMITE_BINARY`, or one built now with the same profile as the tests.
 pub fn dynomite() -> PathBuf {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    if let Some(given) = std::env::var_os("DYNOMITE_BINARY") {
-        return given.into();
-    }
-    BUILT.get_or_init(build).clone()
+    DAEMON.get_or_init(|| std::env::var_os("DYNOMITE_BINARY").map_or_else(build, PathBuf::from)).clone()
 }
+
+/// Chooses the result of `dynomite`. Call this before any node starts.
+pub fn use_daemon(path: PathBuf) {
+    DAEMON.set(path).expect("no daemon has been used yet");
+}
+
+static DAEMON: OnceLock<PathBuf> = OnceLock::new();
 
 fn build() -> PathBuf {
     let test = std::env::current_exe().expect("a test knows its own path");

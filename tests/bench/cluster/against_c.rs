@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use dynomite_tests::address::CLIENT_PORT;
 use dynomite_tests::cluster::Shape;
 use dynomite_tests::site::{self, Site};
@@ -61,8 +61,6 @@ fn memory_after(idle: Duration) -> Task {
 }
 
 pub fn run(args: &Args) -> Result<()> {
-    // The cluster with TLS would run another daemon than the one without it.
-    ensure!(args.dynomite.is_none(), "this benchmark takes its daemon from DYNOMITE_BINARY");
     let (directory, mut rest) = (tempfile::tempdir()?, Vec::new());
     let (of_c, _datastores_of_c) = start_c(args, "C Dynomite", &[], &mut rest)?;
     let (nodes, datastores) = start_from_init(args, directory.path(), &["workers: 1"])?;
