@@ -180,7 +180,10 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         None => {}
     }
     if is_change && !options.is_empty() {
-        say!("Copy each node's dynomite.yml to its host, and run `dynomite admin reload --all`.");
+        let needs_restart =
+            config::options::rows().any(|row| row.live.is_none() && options.iter().any(|name| name == row.name));
+        let command = if needs_restart { "rolling-restart" } else { "reload --all" };
+        say!("Copy each node's dynomite.yml to its host, and run `dynomite admin {command}`.");
     }
     Ok(())
 }

@@ -137,7 +137,8 @@ fn an_option_changes_on_all_nodes_and_a_typo_is_named() {
 
     run(&other, "admin consistency read=dc_one", 0);
     assert!(run(&file, "admin check", 0).starts_with(&format!("WARNING  {}:8101: its consistency levels", hosts[1].0)));
-    site.init_with("--unset timeout", 0);
+    assert!(site.init_with("--unset timeout", 0).contains("run `dynomite admin reload --all`"));
+    assert!(site.init_with("--set workers=1", 0).contains("run `dynomite admin rolling-restart`"));
     assert!(!fs::read_to_string(&other).unwrap().contains("timeout"));
 }
 

@@ -88,7 +88,8 @@ fn keep(config: &Config, shared: &Arc<ReplicationState>, stats: Arc<Stats>) -> i
                 Protocol::Resp => ", and 'dynomite admin repair' finds what replicas lack",
                 Protocol::Memcache => "",
             };
-            tracing::info!("{} is new: if this node had hints before, they are lost{advice}", path.display());
+            let path = path.display();
+            tracing::info!("{path} is created. If plain replication had this file before, replicas may differ{advice}");
         }
         Err(error) => tracing::warn!("{}: {error}: it is not known which writes replicas have missed", path.display()),
     }
