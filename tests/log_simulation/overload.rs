@@ -330,6 +330,54 @@ fn large_values_in_a_queue_may_take_longer_than_the_timeout() {
     assert_eq!(clients.map(|client| replies(&mut world, client)).collect::<String>(), "+OK\r\n".repeat(3));
 }
 
+/// Each follower of five racks writes a value at once. Returns the world while the leader's datastore still pauses.
+fn write_at_all_followers(value_bytes: usize, call_bytes_max: usize) -> (World, Vec<usize>) {
+    let mut world = World::new(fastrand::Rng::with_seed(1), &[5]);
+    (world.bytes_max, world.call_bytes_max) = (256 << 20, call_bytes_max);
+    world.restart_all(|_| {});
+    world.run(4000);
+    let leader = world.leader().unwrap();
+    let followers: Vec<usize> = (0..5).filter(|at| *at != leader).collect();
+    for at in followers.iter().copied() {
+        connect(&mut world, at, at);
+    }
+    world.nodes[leader].datastore_paused_until = world.now + 500;
+    for at in followers.iter().copied() {
+        world.send(at, at, &request(["SET", "large", &"v".repeat(value_bytes)]));
+    }
+    world.run(400);
+    (world, followers)
+}
+
+#[test]
+fn a_leader_gets_only_the_large_calls_for_which_it_has_room() {
+    for (value_bytes, call_bytes_max, expected) in [(1000, 10_000, 4), (4000, 10_000, 2), (40_000, 10_000, 1)] {
+        let (mut world, followers) = write_at_all_followers(value_bytes, call_bytes_max);
+        let forwarded: u64 = followers.iter().map(|at| status(&world, *at).counts.calls_forwarded).sum();
+        assert_eq!(forwarded, expected, "{value_bytes} bytes");
+        world.run(600);
+        assert_eq!(followers.iter().map(|at| replies(&mut world, *at)).collect::<String>(), "+OK\r\n".repeat(4));
+    }
+}
+
+#[test]
+fn a_node_that_ends_or_freezes_keeps_no_room_at_the_leader() {
+    for is_restarted in [false, true] {
+        let (mut world, mut followers) = write_at_all_followers(40_000, 10_000);
+        let first = followers.iter().position(|at| status(&world, *at).counts.calls_forwarded == 1).unwrap();
+        let first = followers.remove(first);
+        if is_restarted {
+            world.kill(first, true);
+            world.start(first);
+        } else {
+            world.nodes[first].paused_until = u64::MAX;
+        }
+        world.run(TIMEOUT_MILLIS);
+        let received: String = followers.iter().map(|at| replies(&mut world, *at)).collect();
+        assert_eq!(received, "+OK\r\n".repeat(3), "{is_restarted}");
+    }
+}
+
 #[test]
 fn nodes_that_copy_a_large_value_cause_no_election() {
     for (origin, stalled) in [(0, &[0][..]), (1, &[0]), (0, &[1, 2])] {

@@ -137,6 +137,8 @@ pub struct World {
     pub bytes_max: usize,
     /// The files may take so many times as much.
     pub disk_factor: u64,
+    /// See `Limits::calls`.
+    pub call_bytes_max: usize,
     pub jitter: u64,
     pub meter: Meter,
     /// The level of a client that chooses none.
@@ -188,6 +190,7 @@ impl World {
             closed,
             bytes_max,
             disk_factor: 1,
+            call_bytes_max: usize::MAX,
             jitter,
             meter,
             level,
@@ -223,7 +226,7 @@ impl World {
         let settings = Settings {
             protocol,
             databases,
-            limits: Limits { memory: self.bytes_max, disk, replies: usize::MAX },
+            limits: Limits { memory: self.bytes_max, disk, replies: usize::MAX, calls: self.call_bytes_max },
             boot: self.nodes[at].boot.to_string(),
             ..settings()
         };

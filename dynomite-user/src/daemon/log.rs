@@ -76,11 +76,12 @@ fn limits(config: &Config) -> Limits {
     let memory = config.byte_limits().log;
     let disk = config.log_disk_bytes_max.or(config.log_bytes_max.map(|bytes| bytes as u64)).unwrap_or(DISK_BYTES_MAX);
     // A batch has the replies of many clients, so a low limit for one reply does not apply to it.
-    let replies = config.byte_limits().reply.max(ByteLimits::of_budget(config.memory_budget()).reply);
+    let defaults = ByteLimits::of_budget(config.memory_budget());
+    let (replies, calls) = (config.byte_limits().reply.max(defaults.reply), defaults.request);
     match state_file::path(config, "log") {
         // The files have all that the memory has.
-        Some(_) => Limits { memory: memory.min(disk.try_into().unwrap_or(usize::MAX)), disk, replies },
-        None => Limits { memory, disk: 0, replies },
+        Some(_) => Limits { memory: memory.min(disk.try_into().unwrap_or(usize::MAX)), disk, replies, calls },
+        None => Limits { memory, disk: 0, replies, calls },
     }
 }
 

@@ -120,6 +120,9 @@ impl Run {
             if has(Feature::Overflow) {
                 world.disk_factor = [1, 1, 4, 1000][self.random.usize(..4)];
             }
+            if has(Feature::LargeValues) {
+                world.call_bytes_max = 32 << 10;
+            }
             for at in world.members() {
                 world.kill(at, true);
                 world.start(at);

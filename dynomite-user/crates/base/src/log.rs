@@ -18,7 +18,7 @@ use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -211,7 +211,7 @@ struct Lines {
 }
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N> for Lines {
-    fn format_event(&self, _: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
+    fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let metadata = event.metadata();
         let place = metadata.module_path().unwrap_or(metadata.target());
         let place = place.trim_start_matches("dynomite_").trim_start_matches("user::");
@@ -221,7 +221,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'stat
         }
         let mut line = String::with_capacity(256);
         if self.is_json.load(Ordering::Relaxed) {
-            event.record(&mut LogFields(&mut line));
+            write_fields(&mut line, event, context);
             shorten(&mut line);
             let line = serde_json::json!({
                 "time": Zoned::now().strftime("%Y-%m-%dT%H:%M:%S%.3f%:z").to_string(),
@@ -232,9 +232,24 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'stat
             return writeln!(writer, "{line}");
         }
         write!(line, "[{}] {place}:{number} ", Zoned::now().strftime("%Y-%m-%d %H:%M:%S%.3f"))?;
-        event.record(&mut LogFields(&mut line));
+        write_fields(&mut line, event, context);
         finish(&mut line);
         writer.write_str(&line)
+    }
+}
+
+/// Appends the fields of an event, and then those of the spans around it.
+fn write_fields<S, N>(line: &mut String, event: &Event<'_>, context: &FmtContext<'_, S, N>)
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    event.record(&mut LogFields(line));
+    for span in context.event_scope().into_iter().flatten() {
+        if let Some(fields) = span.extensions().get::<FormattedFields<N>>() {
+            line.push(' ');
+            line.push_str(fields);
+        }
     }
 }
 

@@ -9,6 +9,7 @@ mod choice;
 mod deadlines;
 mod division;
 pub mod health;
+mod offers;
 mod outcomes;
 mod precedence;
 mod reads;
@@ -27,6 +28,7 @@ use dynomite_protocol::resp::repair::Sha;
 
 use self::acknowledged::Acknowledged;
 use self::choice::{Choice, choose};
+use self::offers::Offers;
 use self::reads::Reads;
 use self::resting::Resting;
 use self::task::{Blocking, Sender, State, Task, Tasks};
@@ -68,6 +70,7 @@ pub struct Router {
     reads: Reads,
     /// The blocking commands of this node: their clients, and their tasks.
     clients: BTreeSet<(u64, u64)>,
+    offers: Offers,
     calls_sent: u64,
     acknowledged: Acknowledged,
     pub jobs: VecDeque<Job>,
@@ -181,6 +184,7 @@ impl Router {
             state,
             last_sent: None,
             unlinked_at: None,
+            offer: None,
             blocking,
         };
         self.tasks.insert(self.last_task, task);
@@ -249,6 +253,10 @@ impl Router {
             Choice::Final(to, _) | Choice::Home(to)
                 if task.call.has_writes && cx.peers.load(to, cx.now) == Load::Congested =>
             {
+                Choice::Wait(Failure::SlowLinks)
+            }
+            Choice::Final(to, _) | Choice::Home(to) if task.needs_room_at(to, cx) => {
+                task.send_offer(number, to, cx);
                 Choice::Wait(Failure::SlowLinks)
             }
             choice => choice,

@@ -79,6 +79,27 @@ fn large_items_take_turns_in_plain_replication() {
 }
 
 #[test]
+fn large_requests_of_all_nodes_take_turns_at_their_leader() {
+    let Some(cluster) = Cluster::start(limited(Shape::log(1, 3, 4))) else { return };
+    let before: Vec<_> = cluster.members.iter().map(|member| peak_megabytes(&member.node)).collect();
+    let write = request(["SET", "large", &"v".repeat(12 * VALUE_BYTES)]);
+    let mut clients: Vec<_> = (0..cluster.members.len()).map(|member| cluster.client(member)).collect();
+    let (head, last) = write.split_at(write.len() - 1);
+    for part in [head, last] {
+        for client in &mut clients {
+            client.send(part);
+        }
+    }
+    for client in &mut clients {
+        assert_eq!(client.reply(), Value::ok());
+    }
+    for (member, before) in cluster.members.iter().zip(before) {
+        let grown = peak_megabytes(&member.node) - before;
+        assert!(grown < BUDGET_MEGABYTES, "the writes have added {grown} MB");
+    }
+}
+
+#[test]
 fn a_client_that_leaves_too_much_unread_gets_errors_and_others_get_values() {
     const COUNT: usize = 200;
     let Some(datastore) = Datastore::redis() else { return };

@@ -19,6 +19,8 @@ pub struct Limits {
     pub disk: u64,
     /// Beyond this size of a batch's replies, errors replace the long ones that no effect needs.
     pub replies: usize,
+    /// The large calls that a shard takes from other nodes at a time. A single call may be larger.
+    pub calls: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -66,7 +68,7 @@ impl Default for Settings {
             partitioner: Partitioner::default(),
             refuses_foreign_keys: false,
             greeting: Vec::new(),
-            limits: Limits { memory: 256 << 20, disk: 0, replies: usize::MAX },
+            limits: Limits { memory: 256 << 20, disk: 0, replies: usize::MAX, calls: usize::MAX },
             keys_per_second: 100_000,
             retention: Duration::from_secs(3),
             alone_time: Duration::from_secs(2),

@@ -35,6 +35,8 @@ impl Version {
     pub const PATIENCE: Version = Version(9);
     /// A barrier at another node names the entries that it follows.
     pub const BARRIER_AFTER: Version = Version(9);
+    /// A node offers a large call before it sends that call.
+    pub const OFFERS: Version = Version(9);
     pub const NEWEST: Version = Version::SHARED_CALLS;
 
     pub const fn number(self) -> u8 {

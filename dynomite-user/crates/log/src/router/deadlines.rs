@@ -7,14 +7,19 @@ use super::{NOTHING, Router, health};
 use crate::context::Context;
 use crate::model::call::Failure;
 use crate::model::entry::Term;
-use crate::model::position::Vector;
+use crate::model::position::{NodeId, Vector};
 use crate::replica::{Job, Replica};
 use crate::transport::message::Fitness;
+use crate::transport::view::View;
 
 /// A call counts as lost when its receiver has not been heard for this long.
 const LOST_AFTER: Duration = Duration::from_secs(2);
 /// Reports wake a shard more often than this, and from then on it wakes by itself for the timeout of a blocking command.
 const TIMEOUT_NEAR: Duration = Duration::from_millis(200);
+
+pub(super) fn is_lost(node: NodeId, view: &View) -> bool {
+    view.peers.heard_at(node).is_none_or(|at| view.now.since(at) >= view.extended(LOST_AFTER))
+}
 
 impl Router {
     #[cold]
@@ -69,7 +74,6 @@ impl Router {
                     let is_void = |(term, skips): (Term, u64)| {
                         replica.is_some_and(|one| one.store().skips() == skips && one.election().base().term > term)
                     };
-                    let is_lost = cx.peers.heard_at(to).is_none_or(|at| cx.now.since(at) >= cx.extended(LOST_AFTER));
                     self.has_waiting |= !cx.peers.is_reachable(to, cx.now);
                     if decided.is_some_and(is_void) {
                         self.repeat_void(number, cx);
@@ -78,7 +82,7 @@ impl Router {
                         self.finish(number, Err(health::unanswered_by(to, cx)), Vector::default(), cx);
                     } else if task.unlinked_at.is_some() {
                         self.await_link(number, replica, cx);
-                    } else if is_lost || !task.call.has_writes && !cx.peers.is_reachable(to, cx.now) {
+                    } else if is_lost(to, cx) || !task.call.has_writes && !cx.peers.is_reachable(to, cx.now) {
                         self.on_lost(number, replica, cx);
                     } else {
                         self.send_again(number, to, cx);

@@ -35,6 +35,7 @@ fn has_failed(outcome: &Outcome) -> bool {
 impl Router {
     pub(super) fn close(&mut self, number: u64, cx: &mut Context) -> Option<Task> {
         let task = self.tasks.remove(&number)?;
+        task.withdraw_offer(number, cx);
         if let State::Sent { id, .. } = task.state {
             self.sent.remove(&id);
             observe(&task, if cx.is_past(task.deadline) { CallEnd::Timeout } else { CallEnd::Error }, cx);

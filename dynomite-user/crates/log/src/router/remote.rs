@@ -127,6 +127,7 @@ impl Router {
                 }
             }
             Message::Wait { id, step } => self.on_wait_step(from, id, step, replica, cx),
+            Message::Offer { id, step } => self.on_offer(from, id, step, cx),
             Message::Goodbye => self.on_goodbye(from, replica, cx),
             _ => {}
         }

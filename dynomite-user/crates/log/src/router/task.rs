@@ -9,6 +9,7 @@ use dynomite_protocol::resp::encode;
 use slab::Slab;
 
 use super::NOTHING;
+use super::offers::Offer;
 use crate::base::sorted_map::SortedMap;
 use crate::base::stopwatch::Stopwatch;
 use crate::context::Context;
@@ -63,6 +64,7 @@ pub struct Task {
     pub last_sent: Option<(Message, Option<NodeId>, Moment)>,
     /// In that state: since when the call waits for a new link.
     pub unlinked_at: Option<Moment>,
+    pub offer: Option<Box<Offer>>,
     pub blocking: Option<Box<Blocking>>,
     /// Until its first attempt: the keys from which it pops, and for which clients wait.
     pub contested: Vec<(Bytes, Awaited)>,

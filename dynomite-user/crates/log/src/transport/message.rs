@@ -205,6 +205,11 @@ pub(crate) enum Message {
     ShardMerge(Box<MergeNotice>),
     /// The sender has met a large value, which extends the time limits by so many milliseconds. See `patience`.
     Patience(u32),
+    /// The course of a large call before it is sent. See `router::offers`.
+    Offer {
+        id: u64,
+        step: OfferStep,
+    },
 }
 
 impl Message {
@@ -216,6 +221,7 @@ impl Message {
             }
             Message::ShardMerge(_) => Version::SHARD_MERGES,
             Message::Patience(_) => Version::PATIENCE,
+            Message::Offer { .. } => Version::OFFERS,
             Message::Call { route: Route::BarrierAfter(_), .. } => Version::BARRIER_AFTER,
             Message::FullReport(..) | Message::VoteAfter { .. } => Version::HISTORIES,
             Message::Call { route: Route::HomeAfter(_) | Route::Read { .. }, .. } => Version::HISTORIES,
@@ -317,6 +323,13 @@ pub(crate) enum WaitStep {
     /// The replica wants to try again.
     Woken,
     Resume,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum OfferStep {
+    Ask { bytes: usize },
+    Accept,
+    Withdraw,
 }
 
 /// How far a node is with giving up the log.

@@ -12,7 +12,7 @@ use crate::base::rules::Rule;
 use crate::base::sorted_map::SortedMap;
 use crate::model::position::NodeId;
 use crate::model::version::Version;
-use crate::transport::message::{Ending, Envelope, InvalidMessage, Message};
+use crate::transport::message::{Ending, Envelope, InvalidMessage, Message, OfferStep};
 use crate::transport::outbox::Load;
 use crate::transport::patience::{self, Patience};
 use crate::transport::peers::REPORT_PERIOD;
@@ -225,7 +225,7 @@ impl Writer {
         }
         let needs_answer = match &envelope.message {
             Message::Report(report) => report.asks,
-            message => matches!(message, Message::Call { .. }),
+            message => matches!(message, Message::Call { .. } | Message::Offer { step: OfferStep::Ask { .. }, .. }),
         };
         if needs_answer {
             self.cover(&tokens);

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 use dynomite_ring::TokenSet;
+use tracing::span::EnteredSpan;
 
 use super::census::{self, Confirmations};
 use crate::context::Context;
@@ -231,8 +232,15 @@ impl Shard {
         self.router.on_link_lost(id, was_reachable, self.replica.as_ref(), cx);
     }
 
+    /// Lets the traces name this shard as its directory does, until the result is dropped.
+    #[inline]
+    fn span(&self) -> EnteredSpan {
+        tracing::debug_span!("shard", shard = format_args!("{:016x}", self.cx.tokens.id())).entered()
+    }
+
     /// Handles a message that has come on the link to `through`.
     pub fn on_message(&mut self, through: NodeId, envelope: Envelope) {
+        let _span = self.span();
         self.wakes_at = Moment(0);
         self.is_steady &= through == envelope.from && self.is_routine(&envelope.message);
         let (cx, from) = (&mut self.cx, envelope.from);
@@ -265,6 +273,7 @@ impl Shard {
             | Message::Answer { .. }
             | Message::Bounce { .. }
             | Message::Wait { .. }
+            | Message::Offer { .. }
             | Message::Unblock { .. }) => {
                 self.router.on_message(from, message, self.replica.as_ref(), cx);
             }

@@ -38,6 +38,7 @@ impl Shard {
     /// Passes replies of the datastore to the replica. Returns how many bytes that has used. `None`: there is no replica.
     #[inline]
     pub fn on_datastore(&mut self, inbox: &[u8]) -> Option<usize> {
+        let _span = self.span();
         self.wakes_at = Moment(0);
         let replica = self.replica.as_mut()?;
         self.is_steady &= replica.has_routine_batch();
@@ -46,6 +47,7 @@ impl Shard {
 
     /// Handles the events so far. Returns true if that has needed a review.
     pub fn advance(&mut self) -> bool {
+        let _span = self.span();
         if self.is_steady && self.bytes_appended().wrapping_sub(self.reported_bytes) >= REPORT_BYTES {
             self.reports_at = self.cx.now;
         }
