@@ -46,6 +46,23 @@ fn shortfalls(world: &World) -> Vec<u64> {
 }
 
 #[test]
+fn the_only_rack_of_a_datacenter_serves_during_its_catch_up_if_it_has_started_before_the_outage() {
+    let mut world = World::new(fastrand::Rng::with_seed(1), &[1, 1]);
+    world.run(2000);
+    isolate(&mut world, 1);
+    write(&mut world, &"k".repeat(2000), 200, "");
+    world.run(4000);
+    world.nodes[0].bandwidth = Some(50_000);
+    world.cuts.clear();
+    for _ in 0..40 {
+        world.send(1, 1, &words("SET own 1"));
+        world.run(100);
+        assert_eq!(replies(&mut world, 1), "+OK\r\n");
+    }
+    assert!(counts(&mut world)[1] < 200, "the catch-up lasts");
+}
+
+#[test]
 fn a_flushed_datastore_gets_its_keys_back() {
     let cases = [(&[3][..], &[0][..]), (&[3], &[2]), (&[3], &[0, 1]), (&[2], &[1]), (&[1, 1, 1], &[1])];
     let ways = [World::flush_datastore, World::delete_directly];

@@ -64,6 +64,8 @@ pub struct Audit {
     /// The counts are from before the end of a rebuild.
     is_stale: bool,
     new_until: Moment,
+    /// The only replica of a datacenter has served on a new connection while no witness was reachable.
+    has_served_alone: bool,
     /// The keys that the datastore has evicted since its start, scaled like the counts. `None`: it evicts, and does not tell.
     evicted: Option<u64>,
     /// A restart resets that number, so a datastore that was crowded on a new connection may have evicted keys before.
@@ -175,7 +177,8 @@ impl Audit {
 
     /// Returns why the datastore must not serve. `is_apart`: it has served during an outage, which explains other counts.
     pub fn obstacle(&self, is_apart: bool) -> Option<&'static str> {
-        if self.check.as_ref().is_some_and(|check| check.own.is_new && (check.follows_flush || !is_apart)) {
+        let is_explained = is_apart || self.has_served_alone;
+        if self.check.as_ref().is_some_and(|check| check.own.is_new && (check.follows_flush || !is_explained)) {
             return Some("the datastore has few keys, and is being compared with another replica");
         }
         (self.awaits_witness && self.flushes.is_urgent() && Rule::AbsentWitness.holds())
@@ -206,6 +209,7 @@ impl Audit {
     pub fn on_greeting(&mut self, info: &[u8], eviction: &Eviction, view: &View) {
         self.began_crowded = eviction.is_crowded();
         (self.new_until, self.check) = (view.now + NEW_FOR, None);
+        self.has_served_alone = false;
         self.classes.values_mut().for_each(|class| class.checks_at = Default::default());
         self.counts_at = view.now + COUNT_PERIOD;
         self.read(info, eviction.evicts(), view);
@@ -422,8 +426,14 @@ impl Replica {
             Step::Proven => false,
         };
         let was_blocking = self.audit.check.take_if(expire).is_some_and(|check| check.own.is_new);
-        if was_blocking || cx.now < self.audit.new_until && cx.sources().next().is_none() {
+        let lacks_witness = cx.now < self.audit.new_until && cx.sources().next().is_none();
+        if was_blocking || lacks_witness {
             self.audit.new_until = cx.now + NEW_FOR;
+        }
+        // The check after the outage ends only with the catch-up, and no other replica could serve the clients until then.
+        if lacks_witness && cx.members.group().count() == 1 && cx.now.since(self.state.phase.survey().since) >= NEW_FOR
+        {
+            self.audit.has_served_alone = true;
         }
         self.audit.begin_check_if_due(self.repair.queue.stale().wants_any(), cx);
         if self.audit.check.is_none() && self.session.is_idle() && self.audit.is_outnumbered(cx) {
