@@ -33,6 +33,19 @@ fn every_counter_of_a_rate_limiter_expires() {
     assert_eq!(immortal_counters(&[3], [0, 1]), 0);
 }
 
+#[test]
+fn a_late_update_stays_out_of_a_next_life_that_has_a_deadline() {
+    let mut world = cluster(&[1, 1], false);
+    isolate(&mut world, 0);
+    ask(&mut world, 1, 1, "SADD k late;PEXPIRE k 600000");
+    ask(&mut world, 0, 0, "SADD k first;PEXPIRE k 10");
+    world.run(100);
+    ask(&mut world, 0, 0, "SADD k next;PEXPIRE k 600000");
+    world.cuts.clear();
+    keys(&mut world);
+    assert_eq!([0, 1].map(|at| ask(&mut world, at, at, "SMEMBERS k")), ["*1\r\n$4\r\nnext\r\n"; 2]);
+}
+
 /// The same limiter as two commands. With `is_cut`, the datacenters do not reach each other for two of the four seconds.
 fn immortal_counters_of_two_commands(seed: u64, is_cut: bool) -> Vec<String> {
     let mut world = World::new(fastrand::Rng::with_seed(seed), &[2, 2]);

@@ -37,6 +37,10 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 720_007_790, &[], &[]),
     // A replica that has skipped a key's deletion offers its value to one that has the deletion.
     (STABLE + 720_000_636, &[], &[]),
+    // The only replica of a datacenter is cut off soon after its start, and later catches up for two seconds.
+    (STABLE + 830_007_532, &[], &[]),
+    // An update that has not seen a deadline begins the next life, and then updates from before that deadline arrive.
+    (STABLE + 830_006_760, &[], &[]),
     // A new owner asks for keys at a datastore that refuses writes.
     (STABLE + WITH_DATABASES + FIRST_WITH_CHANGES + 720_000_319, &[], &[]),
     // A leader hands over while it holds the reply to a repeated write.

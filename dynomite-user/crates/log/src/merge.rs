@@ -341,7 +341,7 @@ impl History {
             merged.differs = has_expired && merged.effects.len() > 1;
             return merged;
         }
-        if self.lives.is_over(entry, &effect, now) {
+        if self.lives.is_over(entry, &effect, now) || self.precedes_expiry(updates, stamp, &effect, now) {
             return Merged { differs: true, is_over: true, ..merged };
         }
         merged.lacks = self.lives.has_missed(&effect, now);
@@ -413,6 +413,18 @@ impl History {
             merged.effects.extend(updates.later(stamp, redo).map(|(_, later)| (later, ending)));
         }
         merged
+    }
+
+    /// Returns true if a later deadline has ended the life of an update, and the key has been written since.
+    fn precedes_expiry(&self, updates: &Updates<'_>, stamp: Stamp, update: &Effect, now: u64) -> bool {
+        let Some(changes) = self.changes.as_ref().filter(|_| update.may_create()) else { return false };
+        let written = changes.latest.into_iter().max().unwrap_or_default();
+        let may_have_ended = self.deadline.is_some_and(|deadline| deadline <= written.millis().min(now));
+        if !may_have_ended || changes.latest[Class::Deadline as usize] < stamp {
+            return false;
+        }
+        let later = updates.later(stamp, |later| (later.head.kind == Kind::Deadline).then(|| later.clone()));
+        self.lives.shows_expiry(later.map(|(at, change)| (at, change.head.deadline)), written, now)
     }
 
     /// Returns true for an update that depends on the value of its only element, unless a later write has overwritten it, or the

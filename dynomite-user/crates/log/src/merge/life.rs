@@ -199,6 +199,28 @@ impl Lives {
                 || later.is_some_and(has_ended))
     }
 
+    /// Returns true if one of these deadlines, in stamp order, has ended a life before the write with the stamp `written`.
+    /// `is_over` sees only the last deadline, and only a next life that has begun with a creation.
+    pub fn shows_expiry(
+        &self,
+        deadlines: impl DoubleEndedIterator<Item = (Stamp, Option<u64>)>,
+        written: Stamp,
+        now: u64,
+    ) -> bool {
+        let mut next_life = written;
+        for (stamp, deadline) in deadlines.rev() {
+            if stamp < next_life && deadline.is_some_and(|deadline| deadline <= next_life.millis().min(now)) {
+                return Rule::Life.holds();
+            }
+            // Any other change than one that the creator has made in the next life may be an extension.
+            if stamp < self.created || stamp.1 != self.created.1 {
+                return false;
+            }
+            next_life = self.created;
+        }
+        false
+    }
+
     /// Returns the deadline that an effect sets, if it is that of an earlier life and so must not end the present one.
     pub fn stale_deadline(&self, entry: &Entry, effect: &Effect, now: u64) -> Option<u64> {
         let deadline = effect.head.deadline.filter(|_| effect.head.kind == Kind::Deadline && Rule::Life.holds());
