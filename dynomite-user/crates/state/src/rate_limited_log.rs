@@ -15,6 +15,7 @@ pub struct RateLimitedLog {
     refused: RateLimit,
     without_descriptor: RateLimit,
     overflowed: RateLimit,
+    too_large: RateLimit,
     unaccepted: RateLimit,
     flows: RateLimit,
     resets: RateLimit,
@@ -81,6 +82,17 @@ impl RateLimitedLog {
     pub fn client_overflowed(&self, now: Moment) {
         if let Some(count) = self.overflowed.again(now) {
             tracing::warn!("too many replies are left unread: {count} connections dropped since the last such message");
+        }
+    }
+
+    /// A client that is still sending its request sees only the closed connection, and not the error.
+    pub fn request_too_large(&self, from: &str, error: &[u8], now: Moment) {
+        if let Some(count) = self.too_large.again(now) {
+            tracing::warn!(
+                "a client at {from} is closed: {} (see request_bytes_max and request_arguments_max); {count} since the \
+                 last such message",
+                words_of(error)
+            );
         }
     }
 

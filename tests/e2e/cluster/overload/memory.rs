@@ -151,6 +151,7 @@ fn the_largest_request_follows_a_reloaded_budget() {
         client.half_close();
         client.rest().ends_with(b"8388608 bytes\r\n")
     });
+    until("the log names the limit", || node.log().contains("8388608 bytes (see request_bytes_max"));
 }
 
 #[test]

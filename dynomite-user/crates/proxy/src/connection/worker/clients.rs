@@ -4,6 +4,7 @@
 use std::io;
 
 use dynomite_base::{Histogram, Stat};
+use dynomite_protocol::codec::is_of_a_limit;
 use dynomite_protocol::memcache::binary;
 use dynomite_protocol::resp::session::Totals;
 use dynomite_protocol::{Decoded, Limits, Routing};
@@ -277,6 +278,8 @@ impl<H: Host> Worker<H> {
                         if binary::is_refusal(&error) {
                             let from = client.stream.peer_name();
                             self.io.limited_log.handshake_failed("client", &from, &binary::REASON, self.io.now);
+                        } else if is_of_a_limit(&error) {
+                            self.io.limited_log.request_too_large(&client.stream.peer_name(), &error, self.io.now);
                         }
                     }
                     done = bytes.len();
