@@ -89,7 +89,7 @@ fn keep(config: &Config, shared: &Arc<ReplicationState>, stats: Arc<Stats>) -> i
                 Protocol::Memcache => "",
             };
             let path = path.display();
-            tracing::info!("{path} is created. If plain replication had this file before, replicas may differ{advice}");
+            tracing::info!("{path} is created. If it replaces an earlier file, replicas may differ{advice}");
         }
         Err(error) => tracing::warn!("{}: {error}: it is not known which writes replicas have missed", path.display()),
     }
