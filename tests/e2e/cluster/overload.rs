@@ -21,6 +21,11 @@ fn peak_megabytes(node: &Node) -> usize {
     node.process().peak_rss() >> 20
 }
 
+/// Returns how far a node's peak has risen above `before`. The kernel's figure is approximate, and can also fall.
+fn growth_megabytes(node: &Node, before: usize) -> usize {
+    peak_megabytes(node).saturating_sub(before)
+}
+
 #[test]
 fn a_bulk_load_waits_in_its_socket() {
     const COUNT: usize = 3000;
@@ -43,7 +48,7 @@ fn a_bulk_load_waits_in_its_socket() {
             assert_eq!(light.ask("INCR light"), Value::Integer(count));
         }
     });
-    let grown = peak_megabytes(node) - before;
+    let grown = growth_megabytes(node, before);
     assert!(grown < 150, "a load of 300 MB has added {grown} MB");
 }
 
@@ -86,7 +91,7 @@ fn a_pipeline_of_large_reads_is_not_held_at_once() {
     client.send(&words("GET large").repeat(COUNT));
     let value = Value::bulk(value);
     assert_eq!((0..COUNT).filter(|_| client.reply() == value).count(), COUNT);
-    let grown = peak_megabytes(leader) - before;
+    let grown = growth_megabytes(leader, before);
     assert!(grown < 150, "replies of 150 MB have added {grown} MB");
 }
 

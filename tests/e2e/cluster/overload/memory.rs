@@ -5,7 +5,7 @@ use std::thread;
 use dynomite_tests::resp::{request, words};
 use dynomite_tests::{Cluster, Datastore, Kind, Node, NodeOptions, Shape, Value, until};
 
-use super::{at_quorum, peak_megabytes};
+use super::{at_quorum, growth_megabytes, peak_megabytes};
 
 const BUDGET_MEGABYTES: usize = 128;
 const VALUE_BYTES: usize = 1_000_000;
@@ -51,7 +51,7 @@ fn check_burst(shape: Shape) {
         }
     });
     for (member, before) in cluster.members.iter().zip(before) {
-        let grown = peak_megabytes(&member.node) - before;
+        let grown = growth_megabytes(&member.node, before);
         println!("the burst has added {grown} MB");
         assert!(grown < BUDGET_MEGABYTES);
         until("the memory is given back", || member.node.process().rss() >> 20 < before + 20);
@@ -94,7 +94,7 @@ fn large_requests_of_all_nodes_take_turns_at_their_leader() {
         assert_eq!(client.reply(), Value::ok());
     }
     for (member, before) in cluster.members.iter().zip(before) {
-        let grown = peak_megabytes(&member.node) - before;
+        let grown = growth_megabytes(&member.node, before);
         assert!(grown < BUDGET_MEGABYTES, "the writes have added {grown} MB");
     }
 }
@@ -114,7 +114,7 @@ fn a_client_that_leaves_too_much_unread_gets_errors_and_others_get_values() {
     let errors: Vec<_> = (0..COUNT).map(|_| greedy.reply()).filter(|reply| *reply != value).collect();
     assert!(!errors.is_empty() && errors.iter().all(|error| error.text().ends_with("has reached memory_bytes_max")));
     assert!(other.reply() == value && greedy.ask("GET large") == value);
-    assert!(peak_megabytes(&node) - before < BUDGET_MEGABYTES);
+    assert!(growth_megabytes(&node, before) < BUDGET_MEGABYTES);
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn the_writes_for_a_frozen_replica_do_not_pile_up() {
     for _ in 0..150 {
         assert_eq!(client.call(["SET", "large", &value]), Value::ok());
     }
-    let grown = peak_megabytes(node) - before;
+    let grown = growth_megabytes(node, before);
     assert!(grown < BUDGET_MEGABYTES, "the writes have added {grown} MB");
 }
 
@@ -186,7 +186,7 @@ fn one_read_of_more_than_the_budget_gets_an_error_in_the_log() {
         assert!(client.line().ends_with("The replies in progress are longer than reply_bytes_max"));
         client.send(&write);
         assert_eq!(client.line(), stored);
-        assert!(peak_megabytes(leader) - before < BUDGET_MEGABYTES);
+        assert!(growth_megabytes(leader, before) < BUDGET_MEGABYTES);
     }
 }
 
@@ -209,7 +209,7 @@ fn check_long_reads(shape: Shape, clients: usize, depth: usize) {
         }
     }
     for (member, before) in cluster.members.iter().zip(before) {
-        assert!(peak_megabytes(&member.node) - before < BUDGET_MEGABYTES);
+        assert!(growth_megabytes(&member.node, before) < BUDGET_MEGABYTES);
     }
 }
 
@@ -245,7 +245,7 @@ fn a_transaction_that_returns_more_than_the_budget_is_replicated_without_its_val
         let replies = client.ask("EXEC");
         assert!(replies.elements()[COUNT..].iter().all(|reply| reply.text().ends_with("longer than reply_bytes_max")));
     }
-    assert!(peak_megabytes(leader) - before < BUDGET_MEGABYTES);
+    assert!(growth_megabytes(leader, before) < BUDGET_MEGABYTES);
     cluster.until_equal();
     for mut datastore in cluster.datastores() {
         let lengths = ["deleted", "replaced", "swapped", "kept"].map(|key| datastore.call(["STRLEN", key]));
@@ -264,7 +264,7 @@ fn a_gat_that_returns_more_than_the_budget_is_replicated_without_its_values() {
     let before = peak_megabytes(leader);
     client.send(format!("gat 1000 missing{}\r\n", " k".repeat(BUDGET_MEGABYTES + 20)).as_bytes());
     assert_eq!(client.line(), "SERVER_ERROR Dynomite: The replies in progress are longer than reply_bytes_max");
-    assert!(peak_megabytes(leader) - before < BUDGET_MEGABYTES);
+    assert!(growth_megabytes(leader, before) < BUDGET_MEGABYTES);
     for mut datastore in cluster.datastores() {
         until("the item has a deadline", || {
             let reply = datastore.memcache("mg k t");
