@@ -324,7 +324,7 @@ impl Args {
         let bits = [
             (self.changes, FIRST_WITH_CHANGES),
             (self.databases, WITH_DATABASES),
-            (is_wide && !self.memcached, WIDE),
+            (is_wide && !self.memcached && self.from & WITH_MEMCACHED == 0, WIDE),
             (self.memcached, WITH_MEMCACHED),
             (self.stable_faults, STABLE_FAULTS),
         ];
