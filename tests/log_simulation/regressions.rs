@@ -9,7 +9,7 @@ use crate::faults::Fault::{
 };
 use crate::histories::{QUORUM, cluster, values};
 use crate::outages::{cut, read};
-use crate::schedule::{FIRST_WITH_CHANGES, STABLE_FAULTS, WIDE, WITH_DATABASES};
+use crate::schedule::{FIRST_WITH_CHANGES, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED};
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
@@ -25,6 +25,7 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 720_000_931, &[], &[Branch::RebuildingForerunner]),
     (STABLE + 720_006_003, &[], &[Branch::LateEffectAfterSkip]),
     (STABLE + 720_001_571, &[], &[Branch::RecalledStamps]),
+    (STABLE_FAULTS + WITH_MEMCACHED + 720_000_053, &[], &[Branch::LateFlushOfCache]),
     // An evicting datastore is flushed before its first keys are counted.
     (STABLE + 720_006_039, &[], &[]),
     // A witness begins its own rebuild while it is asked for a sample.

@@ -41,6 +41,8 @@ pub enum Branch {
     LateEffectAfterSkip,
     /// A late entry is concurrent with writes of which only the files know.
     RecalledStamps,
+    /// A flush of memcached is concurrent with writes of which the log knows nothing any more.
+    LateFlushOfCache,
 }
 
 /// The rare events at the writers of one thread.

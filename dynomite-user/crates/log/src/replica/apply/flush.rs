@@ -14,6 +14,7 @@ use dynomite_protocol::{Database, Protocol, Request};
 use super::Applier;
 use super::cache_flush::CacheFlush;
 use super::steps::Step;
+use crate::base::coverage::Branch;
 use crate::context::Context;
 use crate::datastore::batch::each_request;
 use crate::datastore::memcached;
@@ -141,9 +142,9 @@ impl Applier<'_> {
         self.cover(entry, &self.state.reached(&flight.applied));
         let counts = |flush: &crate::model::effect::Effect| self.window.flushed(flush) <= entry.stamp();
         let databases = flushes().filter(counts).map(|flush| flush.database);
-        let doomed: Vec<_> =
-            databases.filter(|one| !self.is_flushed_later(entry, *one) && !self.doubts_flush(entry)).collect();
-        if view.settings.has_memcached() && doomed.is_empty() && !self.doubts_flush(entry) {
+        let is_doubted = self.doubts_flush(entry, view);
+        let doomed: Vec<_> = databases.filter(|one| !self.is_flushed_later(entry, *one) && !is_doubted).collect();
+        if view.settings.has_memcached() && doomed.is_empty() && !is_doubted {
             // A later flush was applied first, so this one deletes nothing.
             return false;
         }
@@ -161,8 +162,15 @@ impl Applier<'_> {
     }
 
     /// Returns true if a flush could delete later writes of which the log knows nothing any more.
-    fn doubts_flush(&self, entry: &Entry) -> bool {
-        self.state.dropped_unseen_by(entry) == Dropped::Unknown && self.state.source().may_have_dropped_later(entry)
+    fn doubts_flush(&self, entry: &Entry, view: &View) -> bool {
+        let may_delete_later = self.state.dropped_unseen_by(entry) == Dropped::Unknown
+            && self.state.source().may_have_dropped_later(entry);
+        // The images of this replica would undo the flush. A cache loses the later items instead, as it does by eviction.
+        if view.settings.has_memcached() && self.state.phase.is_whole() && !self.state.has_forgotten_keys() {
+            Branch::LateFlushOfCache.record_if(|| may_delete_later);
+            return false;
+        }
+        may_delete_later
     }
 
     /// Adds the commands for the flush of an entry. Returns false if they do not delete the keys.
@@ -176,7 +184,7 @@ impl Applier<'_> {
         if self.is_flushed_later(entry, database) {
             return false;
         }
-        if self.doubts_flush(entry) {
+        if self.doubts_flush(entry, cx) {
             self.doubt_database(entry, database, flight, cx);
             return false;
         }
