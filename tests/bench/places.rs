@@ -103,7 +103,8 @@ impl Server {
         command
             .arg("-c")
             .arg(&conf)
-            .args(["-a", &stats.0.to_string(), "-s", "18222", "-m", "16384"])
+            // Debian's build logs to a directory that only its installed package has.
+            .args(["-a", &stats.0.to_string(), "-s", "18222", "-m", "16384", "-o", "nutcracker.log"])
             .current_dir(directory.path());
         Server::start("nutcracker", &command, address, directory)
     }
