@@ -42,6 +42,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 830_007_532, &[], &[]),
     // An update that has not seen a deadline begins the next life, and then updates from before that deadline arrive.
     (STABLE + 830_006_760, &[], &[]),
+    // A write of a lost log survives at an isolated replica, and an earlier write replaces it during the rebuild.
+    (STABLE + 940_001_219, &[], &[]),
     // A new owner asks for keys at a datastore that refuses writes.
     (STABLE + WITH_DATABASES + FIRST_WITH_CHANGES + 720_000_319, &[], &[]),
     // A leader hands over while it holds the reply to a repeated write.

@@ -116,7 +116,7 @@ pub fn resolve(local: &Local, evidence: Evidence) -> Resolution {
     match evidence {
         Evidence::Offer(remote) => resolve_offer(local, remote),
         Evidence::Copy(remote) => resolve_copy(local, remote),
-        Evidence::Value { own, remote, is_equal } => resolve_value(own, remote, is_equal),
+        Evidence::Value { own, remote, is_equal } => resolve_value(local, own, remote, is_equal),
         // A rolled back write may have changed the deadline again. The keys of a rebuild have no such write.
         Evidence::Deadline { exists, has_extension } if has_extension || exists && local.causes.are_recorded() => {
             Resolution::KeepLocal(Cause::LostReply)
@@ -199,11 +199,12 @@ fn resolve_copy(local: &Local, remote: Remote) -> Resolution {
 }
 
 /// A value that differs from that of the source has the unlogged write.
-fn resolve_value(own: Presence, remote: Remote, is_equal: bool) -> Resolution {
+fn resolve_value(local: &Local, own: Presence, remote: Remote, is_equal: bool) -> Resolution {
     match (own, remote.presence) {
         // An ordinary copy passes the trouble of the source on.
         _ if is_equal && remote.trouble.is_some() => Resolution::TakeRemote,
-        _ if is_equal => Resolution::Agree,
+        // An effect may have overwritten the unlogged write here, while an absent replica has that write and keeps it.
+        _ if is_equal && !local.facts.contains(Facts::SPOILED) => Resolution::Agree,
         // The key may only have expired too early here, or have been evicted.
         (Presence::Missing(_), Presence::Expiring) => Resolution::TakeRemote,
         (Presence::Missing(absence), _) if absence != Absence::Deleted => Resolution::TakeRemote,

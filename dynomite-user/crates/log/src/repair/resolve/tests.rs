@@ -140,6 +140,14 @@ fn no_copy_replaces_an_unlogged_write_unread() {
 }
 
 #[test]
+fn an_equal_value_gets_an_image_if_an_effect_may_have_replaced_its_unlogged_write() {
+    let evidence = Evidence::Value { own: Presence::Lasting, remote: remotes()[0], is_equal: true };
+    let local = Local { uniqueness: Some(Uniqueness::Unlogged), ..senders()[0] };
+    assert_eq!(resolve(&local, evidence), Resolution::Agree);
+    assert_eq!(resolve(&Local { facts: Facts::SPOILED, ..local }, evidence), Resolution::KeepLocal(Cause::Unlogged));
+}
+
+#[test]
 fn a_value_that_lacks_writes_stays_only_with_a_report_and_only_a_cache_deletes_it() {
     for local in locals() {
         for is_catching_up in [false, true] {
