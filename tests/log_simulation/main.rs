@@ -35,6 +35,8 @@ mod disk;
 #[cfg(test)]
 mod elements;
 #[cfg(test)]
+mod endings;
+#[cfg(test)]
 mod extensions;
 mod faults;
 mod features;

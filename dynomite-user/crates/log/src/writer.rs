@@ -78,8 +78,8 @@ pub struct Writer {
     versions: Negotiation,
     datastore: datastore::Datastore,
     memcached: Option<Box<Driver>>,
-    /// `Some`: the log ends. The flag is true once the workers make no more calls.
-    ends: Option<bool>,
+    /// `Some` once the node has begun to give up the log.
+    ends: Option<lifecycle::End>,
     out: Output,
 }
 
@@ -248,8 +248,12 @@ impl Writer {
     }
 
     /// Replaces all keys by those of other replicas. Returns false if a shard has no complete one that is reachable.
+    ///
+    /// A replica with foreign keys needs none: the others wait for it before they choose a source.
     pub fn rebuild(&mut self) -> bool {
-        let has_sources = self.cx.is_open && self.read_replicas().all(|(_, cx)| cx.sources().next().is_some());
+        let can_rebuild =
+            |(replica, cx): (&Replica, &Context)| cx.sources().next().is_some() || replica.phase().is_foreign();
+        let has_sources = self.cx.is_open && self.read_replicas().all(can_rebuild);
         self.each(|Shard { replica, cx, .. }| {
             let is_meant = has_sources && cx.members.is_owner(cx.id);
             replica.iter_mut().filter(|_| is_meant).for_each(|replica| replica.order_rebuild(cx));

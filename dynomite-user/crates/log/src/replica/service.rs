@@ -231,7 +231,7 @@ impl Replica {
             inflow: self.session.obstacle(view.now).is_none().then(|| self.inflow(view)),
             is_full: self.state.log.is_full(view),
             has_wrong_clock: view.clocks.is_wrong(),
-            has_foreign_keys: matches!(self.state.phase.stage(), Stage::Foreign),
+            has_foreign_keys: self.state.phase.is_foreign(),
             diverged_from: self.diverged_from(view),
             loss: self.repair.losses.loss(view),
             diverged_entries: self.diverged_entries(view),

@@ -163,6 +163,10 @@ impl Phase {
         self.stage.is_without_source()
     }
 
+    pub fn is_foreign(&self) -> bool {
+        matches!(self.stage, Stage::Foreign)
+    }
+
     pub fn is_rebuilding(&self) -> bool {
         matches!(self.stage, Stage::Rebuilding(_))
     }
@@ -260,7 +264,8 @@ impl Phase {
                     }
                     reached.beyond(&Vector::default())
                 }),
-                keys: if *is_newcomer { 0 } else { *keys },
+                // The keys of a newcomer belong to other shards, unless a flush has deleted only the marker of this one.
+                keys: if *is_newcomer && unmarked.is_empty() { 0 } else { *keys },
             },
         }
     }

@@ -165,7 +165,12 @@ impl View {
         others.filter_map(|member| Some((member, self.peers.report(member.id, self.now)?)))
     }
 
-    /// Returns those of them whose datastores are complete.
+    /// Returns true if this node and the reachable replicas are more than half of the shard's replicas.
+    pub fn reaches_majority(&self) -> bool {
+        2 * (self.reachable().count() + 1) > self.members.replicas().count()
+    }
+
+    /// Returns the reachable replicas whose datastores are complete.
     pub fn sources(&self) -> impl Iterator<Item = (&Member, &ReplicaReport)> {
         self.reachable().filter(|(_, report)| report.content == Content::Whole)
     }

@@ -14,6 +14,15 @@ use crate::replica::{Left, Remainder, Replica};
 use crate::transport::message::Ending;
 use crate::transport::peers::Peers;
 
+/// The progress of a writer that gives up the log.
+#[derive(Clone, Copy, Default)]
+pub(super) struct End {
+    /// The workers make no more calls.
+    is_idle: bool,
+    /// Most replicas of each shard have had the log at some time since this end began. Their links close as they finish.
+    has_reached_majority: bool,
+}
+
 impl Writer {
     /// Takes no more calls, and hands over the lead. `stops`: the replicas end afterwards.
     pub fn begin_to_close(&mut self, stops: bool) {
@@ -66,7 +75,10 @@ impl Writer {
 
     /// Begins to give up the log, or goes on with that. `is_idle`: the workers make no more calls.
     pub fn prepare_to_end(&mut self, is_idle: bool) {
-        self.ends = Some(is_idle);
+        let reaches_majority = self.read_replicas().all(|(_, cx)| cx.reaches_majority());
+        let end = self.ends.get_or_insert_default();
+        end.is_idle = is_idle;
+        end.has_reached_majority |= reaches_majority && self.cx.is_open;
         self.each(|shard| shard.router.end_waits(&mut shard.cx));
     }
 
@@ -74,7 +86,9 @@ impl Writer {
         let has_calls = || self.shards.values().any(|shard| !shard.router.is_empty());
         match self.ends {
             None => Ending::No,
-            Some(true) if !has_calls() && self.replicas().all(|(replica, _)| replica.is_level()) => Ending::Level,
+            Some(end) if end.is_idle && !has_calls() && self.replicas().all(|(replica, _)| replica.is_level()) => {
+                Ending::Level
+            }
             Some(_) => Ending::Begun,
         }
     }
@@ -116,6 +130,8 @@ impl Writer {
         let missed = self.replicas().flat_map(|(replica, cx)| {
             replica.remainder(cx).missed.into_iter().filter(|(id, _)| cx.members.is_owner(*id) || !cx.ring.has(*id))
         });
-        Remainder { datastore, is_cut_off: read.iter().any(|one| one.is_cut_off), missed: missed.collect() }
+        let has_reached_majority = self.ends.is_some_and(|end| end.has_reached_majority);
+        let is_cut_off = !has_reached_majority && read.iter().any(|one| one.is_cut_off);
+        Remainder { datastore, is_cut_off, missed: missed.collect() }
     }
 }

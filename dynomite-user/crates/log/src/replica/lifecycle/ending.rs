@@ -16,7 +16,7 @@ use crate::transport::view::View;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Remainder {
     pub datastore: Left,
-    /// Most replicas are not reached, so they may have left the log long ago.
+    /// Most replicas were not reached while the log ended, so they may have left the log long ago.
     pub is_cut_off: bool,
     /// The keys that each replica may lack, this one included. `None` stands for any key.
     pub missed: Vec<(NodeId, Option<BTreeSet<Bytes>>)>,
@@ -73,7 +73,6 @@ impl Replica {
             false if self.state.identity.is_unused() && !self.state.phase.is_rebuilding() => Left::Untouched,
             _ => Left::Partial,
         };
-        let is_cut_off = 2 * (view.reachable().count() + 1) <= view.members.replicas().count();
-        Remainder { datastore, is_cut_off, missed }
+        Remainder { datastore, is_cut_off: !view.reaches_majority(), missed }
     }
 }
