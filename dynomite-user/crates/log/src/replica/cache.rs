@@ -18,18 +18,26 @@ use crate::datastore::memcached::{CALL, is_flush_now};
 use crate::model::call::Replies;
 use crate::model::effect::{FUNCTIONS, write_flush};
 use crate::model::entry::Entry;
+use crate::state::ReplicaState;
 use crate::transport::message::Content;
 use crate::transport::view::View;
 
 /// A rebuild waits so long after a direct flush. The longer time applies once a second replica is incomplete.
 const REFILL_DELAY: Duration = Duration::from_secs(5);
 const LONG_REFILL_DELAY: Duration = Duration::from_secs(7);
+
 /// Returns true while the other replicas may be about to be flushed directly, as this one was. A rebuild would undo that.
 pub fn expects_direct_flushes(view: &View) -> bool {
     view.flushed_directly_at.is_some_and(|at| {
         let has_second = view.reachable().any(|(_, report)| matches!(report.content, Content::Partial { .. }));
         view.now.since(at) < if has_second { LONG_REFILL_DELAY } else { REFILL_DELAY }
     })
+}
+
+/// Returns true if a replica executes a flush that may delete later writes. Its images would undo that flush otherwise, so a
+/// cache loses the later items instead, as it does by eviction.
+pub fn flushes_in_doubt(state: &ReplicaState, view: &View) -> bool {
+    view.settings.has_memcached() && state.phase.is_whole() && !state.has_forgotten_keys()
 }
 
 /// Adds a call as one command, and declares the keys that it may write.

@@ -27,6 +27,7 @@ use crate::repair::key::Cause;
 use crate::replica::Replica;
 use crate::replica::batches::flight::Flight;
 use crate::replica::batches::readings::Reading;
+use crate::replica::cache::flushes_in_doubt;
 use crate::replica::execute::job::Job;
 use crate::replica::execute::written_keys;
 use crate::transport::view::View;
@@ -162,15 +163,13 @@ impl Applier<'_> {
     }
 
     /// Returns true if a flush could delete later writes of which the log knows nothing any more.
+    fn may_delete_later(&self, entry: &Entry) -> bool {
+        self.state.dropped_unseen_by(entry) == Dropped::Unknown && self.state.source().may_have_dropped_later(entry)
+    }
+
+    /// Returns true if the replica copies the keys instead of executing a flush.
     fn doubts_flush(&self, entry: &Entry, view: &View) -> bool {
-        let may_delete_later = self.state.dropped_unseen_by(entry) == Dropped::Unknown
-            && self.state.source().may_have_dropped_later(entry);
-        // The images of this replica would undo the flush. A cache loses the later items instead, as it does by eviction.
-        if view.settings.has_memcached() && self.state.phase.is_whole() && !self.state.has_forgotten_keys() {
-            Branch::LateFlushOfCache.record_if(|| may_delete_later);
-            return false;
-        }
-        may_delete_later
+        self.may_delete_later(entry) && !flushes_in_doubt(self.state, view)
     }
 
     /// Adds the commands for the flush of an entry. Returns false if they do not delete the keys.
@@ -188,6 +187,7 @@ impl Applier<'_> {
             self.doubt_database(entry, database, flight, cx);
             return false;
         }
+        Branch::LateFlushOfCache.record_if(|| self.may_delete_later(entry));
         if self.state.dropped_unseen_by(entry) == Dropped::Reduced {
             self.delete_unless_later(flight.keys_to_flush(database, cx), entry, flight, cx);
         } else {
