@@ -191,8 +191,10 @@ impl Applier<'_> {
                     if kind == Kind::Derived {
                         self.plan_sources((entry, is_concurrent), &sources, &mut merged, flight, cx);
                     }
+                    // Concurrent writes of other keys do not change what the origin has found under this one.
+                    let begins_life = is_creation && !meets_dropped && !merged.setting.is_concurrent;
                     self.plan_merged(&key, &[merged], flight, cx);
-                    if is_complete && is_creation && entry.millis() > cx.wall_micros / 1000 {
+                    if begins_life && entry.millis() > cx.wall_micros / 1000 {
                         flight.steps.push(Step::Begun(key.clone(), entry.seen.clone()));
                     }
                     let others = sources.iter().filter(|source| source.key != key);
