@@ -12,6 +12,7 @@ use dynomite_base::Moment;
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::{Database, Request};
 
+use super::fetch::SLOW_TIMEOUT;
 use super::key::{Cause, KeyRepair, KeyState};
 use super::queue::Queue;
 use crate::datastore::batch::each_request;
@@ -29,7 +30,7 @@ const SCRIPT_PATIENCE: Duration = Duration::from_millis(100);
 
 impl Queue {
     /// Returns true if a decision about this key must wait, because another replica may have a better value. Time ends that
-    /// wait only for a refused key, whose request then fails.
+    /// wait only for a refused key, whose request then fails, and for a slow minority if the key may only have been evicted.
     fn awaits_copy(&self, key: &[u8], view: &View) -> bool {
         let Some(repair @ KeyRepair { state: KeyState::Fetching(attempts), .. }) = self.get(key) else {
             return false;
@@ -62,9 +63,11 @@ impl Queue {
         }
         let will_answer = |id: NodeId| may_have_it(id) && view.peers.follows_log(id, view.now);
         let (group, unanswered) = (view.members.group(), view.members.group().filter(|id| may_have_it(*id)));
-        // A key that may only have been evicted usually exists nowhere, so no other datacenter holds it up.
+        // A key that may only have been evicted usually exists nowhere, so no slow replica or other datacenter holds it up.
+        let is_overdue =
+            repair.causes.are_only_eviction() && view.now.since(repair.since) >= view.extended(SLOW_TIMEOUT);
         2 * unanswered.count() >= group.count()
-            || view.members.group().any(will_answer)
+            || !is_overdue && view.members.group().any(will_answer)
             || repair.causes.are_recorded() && !is_local && view.others().any(|member| will_answer(member.id))
     }
 

@@ -35,8 +35,8 @@ const SEARCH_PERIOD: Duration = Duration::from_millis(20);
 const UNAPPLIED_MAX: u64 = 2000;
 /// The dump of a large key may take so long.
 const DUMP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Clients may wait for the keys of a whole replica, so its request to another datacenter gives way after this time.
-const FAR_TIMEOUT: Duration = Duration::from_millis(300);
+/// Clients may wait for the keys of a whole replica, so its request to a remote or slow replica gives way after this time.
+pub(super) const SLOW_TIMEOUT: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Copy, Default)]
 struct Received {
@@ -226,12 +226,12 @@ impl Repair {
         if !view.peers.follows_log(pending.peer, view.now) {
             return false;
         }
-        if view.is_near(pending.peer) || pending.cursor.keys > 0 || view.now.since(pending.sent_at) < FAR_TIMEOUT {
+        if pending.cursor.keys > 0 || view.now.since(pending.sent_at) < SLOW_TIMEOUT {
             return true;
         }
         // No client waits for the keys of a long outage, and the replicas nearby lack them, too.
-        !self.queue.stale().is_empty()
-            && !self.queue.has_tainted()
+        let is_outage = !self.queue.stale().is_empty() && !self.queue.has_tainted();
+        (view.is_near(pending.peer) || is_outage)
             && !self.queue.iter().any(|(_, repair)| repair.causes.has(Cause::Evicted))
     }
 

@@ -412,7 +412,11 @@ impl Replica {
     pub fn advance_audit(&mut self, cx: &mut Context) {
         if !self.audit.is_audited(&self.state.phase, cx) || !self.session.is_established() {
             (self.audit.check, self.audit.awaits_witness) = (None, false);
-            self.audit.is_stale |= !self.state.phase.is_whole();
+            if !self.state.phase.is_whole() {
+                // A rebuild brings every key, so low counts after it are no sign of a restart and must not stop the service.
+                self.audit.is_stale = true;
+                self.audit.new_until = cx.now;
+            }
             return self.audit.release_scans(&mut self.repair.server, cx);
         }
         if self.session.flight().is_some_and(|flight| flight.inquiry.info_at.is_some()) || self.audit.is_stale {
