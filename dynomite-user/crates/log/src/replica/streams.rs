@@ -57,6 +57,8 @@ pub struct Streams {
     known: Vector,
     /// A client of another datacenter waits for this replica's report on these entries.
     awaited: Vector,
+    /// The streams of this replica whose last entries its files may have lost, until the next catch-up ends.
+    forgotten: Vec<Origin>,
 }
 
 impl Streams {
@@ -85,6 +87,10 @@ impl Streams {
         self.catch_up = Some((now, None));
     }
 
+    pub fn may_have_forgotten(&mut self, streams: [Origin; 2]) {
+        self.forgotten = streams.into();
+    }
+
     /// Returns false for an entry that is applied again.
     pub fn is_new(&self, entry: &Entry) -> bool {
         !entry.is_within(&self.known)
@@ -105,15 +111,23 @@ impl Streams {
         let Some((since, target)) = &mut self.catch_up else { return };
         let mut available = state.log.logged().clone();
         near().flatten().for_each(|report| available.join(&report.logged));
+        // The only replica of a datacenter gets its own lost writes back before it serves, if another datacenter is heard in time.
+        let asks_remote = near().next().is_none() && !self.forgotten.is_empty();
+        let remote = || view.others().filter(|_| asks_remote).map(|member| view.peers.report(member.id, view.now));
+        for report in remote().flatten() {
+            available.join(&report.logged.filtered(|origin, _| self.forgotten.contains(&origin)));
+        }
         // A process may have started with a wrong clock.
         let knows_clock = |id| id == view.id || view.clocks.has_sample(id) || view.version < Version::HISTORIES;
         let knows_clocks = view.members.group().all(|id| knows_clock(id) || view.peers.report(id, view.now).is_none());
-        let has_waited = near().all(|report| report.is_some()) || view.now.since(*since) >= REPORTS_TIMEOUT;
+        let has_waited =
+            near().chain(remote()).all(|report| report.is_some()) || view.now.since(*since) >= REPORTS_TIMEOUT;
         if target.is_some() || knows_clocks && has_waited {
             let target = target.get_or_insert_with(|| available.clone());
             target.meet(&available);
             if state.applied.includes(target) {
                 self.catch_up = None;
+                self.forgotten.clear();
             }
         }
     }

@@ -142,6 +142,9 @@ impl Replica {
         } else if !is_new {
             replica.state.log.archive.set_state(FileState::Intact);
         }
+        if !is_new && !is_complete {
+            replica.streams.may_have_forgotten([origin, replica.state.election.base().stream]);
+        }
         if is_new || (is_damaged || !is_complete) && Rule::Incarnation.holds() {
             replica.renew_incarnation(cx);
         }
