@@ -1,5 +1,7 @@
 //! The faults, and what each one does to the world.
 
+use std::collections::BTreeSet;
+
 use dynomite_log::memcached::POSITIONS;
 use dynomite_log::{Version, Writer};
 
@@ -111,9 +113,11 @@ pub fn lags(node: &Node, now: u64) -> bool {
 
 /// Returns true if a node would notice a jump of its clock, and another one of its datacenter could take its calls.
 pub fn outvotes_clock(world: &World, at: usize) -> bool {
-    let is_near = |node: &&Node| node.place.datacenter == world.nodes[at].place.datacenter;
+    // A shard has one replica in each rack, however many nodes that rack has.
     let members = world.nodes.iter().filter(|node| !node.place.is_removed);
-    let has_others = members.clone().count() > 2 && members.filter(is_near).count() > 1;
+    let racks: BTreeSet<(u32, usize)> = members.map(|node| (node.place.datacenter, node.place.rack)).collect();
+    let near = racks.iter().filter(|(datacenter, _)| *datacenter == world.nodes[at].place.datacenter);
+    let has_others = racks.len() > 2 && near.count() > 1;
     // The replicas compare their clocks once they use the newest version, which is a second after all have met.
     let is_compared = |node: &Node| node.jump == 0 && node.started_at + 2000 < world.now;
     let is_newest = |writer: &Writer| writer.status().version == Version::NEWEST;

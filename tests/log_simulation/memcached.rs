@@ -165,7 +165,11 @@ impl Memcached {
                 let ends = self.end_after(parse(seconds));
                 line(self.items.get_mut(key).map(|item| item.ends = ends).map_or("NOT_FOUND", |()| "TOUCHED"))
             }
-            ["flush_all"] => line(self.flush()),
+            // As in memcached, a later flush replaces the time of an earlier one.
+            ["flush_all"] => {
+                self.wiped_in = None;
+                line(self.flush())
+            }
             ["flush_all", "1"] => {
                 let reply = self.flush();
                 self.wiped_in = (!self.forbids_flush).then_some(self.second);

@@ -16,8 +16,9 @@
 //! | the client's node reaches no sound replica, or at a quorum level no sound majority | the same |
 //! | more than one link of the scope is dead, or one while a node is broken | the same |
 //! | the ring changes while a node of the scope is broken, or changes twice | the same |
-//! | at a quorum level of two racks, a node has moved and the other one has not heard of that | the same |
+//! | at a quorum level of two racks, a node has moved or left, and the other one has not heard of that | the same |
 //! | a node is broken, and the key may have expired before its extension | the same |
+//! | a limited link needs as long for the values of that time | then, unless they fail |
 //! | the logs are small, the cluster has not begun to reduce them, and the client's node reaches no majority of all nodes | the same |
 //! | the logs are small, the cluster has not begun to reduce them, and a fault begins anywhere | then, or in the next 2 s, unless they fail |
 //!
@@ -75,7 +76,7 @@ struct Health {
     rebuilding: u64,
     /// The number of changes of the ring that may be in progress.
     changes: usize,
-    /// A node has moved, and another one does not know its new place.
+    /// A node has moved or left, and another one does not know that.
     hides_move: bool,
 }
 
@@ -188,6 +189,7 @@ impl Timeline {
         self.strike(node);
     }
 
+    /// `is_move`: a node leaves its place.
     pub fn on_ring_change(&mut self, is_move: bool) {
         (self.changes, self.has_moved) = (self.changes + 1, self.has_moved || is_move);
     }

@@ -17,7 +17,7 @@ const STABLE: u64 = WIDE | STABLE_FAULTS;
 
 const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (WIDE + 1, &[], &[Branch::GapWhileWhole]),
-    (WIDE + 97, &[], &[Branch::ReplyBeforeGoodbye]),
+    (WIDE + 287, &[], &[Branch::ReplyBeforeGoodbye]),
     (STABLE + 720_003_805, &[], &[Branch::EqualDirtyValue]),
     (WIDE + 2715, &[], &[Branch::EvictedBeforeImage, Branch::BatchWithoutCommand]),
     (WIDE + 9021, &[], &[Branch::InheritedDeadline]),
@@ -44,6 +44,18 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 830_006_760, &[], &[]),
     // A write of a lost log survives at an isolated replica, and an earlier write replaces it during the rebuild.
     (STABLE + 940_001_219, &[], &[]),
+    // A counter begins its next life at a leader whose clock is ahead, beside concurrent writes of other keys.
+    (STABLE + 830_006_771, &[], &[]),
+    // The counts of a replica are low soon after its rebuild, and its witness has a slow datastore.
+    (STABLE + 940_001_191, &[], &[]),
+    // A leader asks a follower with a slow datastore for keys that it may have evicted.
+    (STABLE + 510_002_894, &[], &[]),
+    // The only replica of a datacenter loses its last decisions in a power failure, and gets a write right after its start.
+    (STABLE + 510_006_237, &[], &[]),
+    // All markers are flushed while a node without files is stopped, so no source exists until the operator rebuilds that node.
+    (STABLE + FIRST_WITH_CHANGES + 720_000_103, &[], &[]),
+    // A flushed datastore with a marker competes with two that have their keys and only the markers of other shards.
+    (STABLE + FIRST_WITH_CHANGES + 720_000_161, &[], &[]),
     // A new owner asks for keys at a datastore that refuses writes.
     (STABLE + WITH_DATABASES + FIRST_WITH_CHANGES + 720_000_319, &[], &[]),
     // A leader hands over while it holds the reply to a repeated write.

@@ -268,7 +268,7 @@ impl Run {
             _ => {}
         }
         if fault.changes_ring() {
-            self.timeline.on_ring_change(fault == Fault::Move);
+            self.timeline.on_ring_change(matches!(fault, Fault::Move | Fault::Leave | Fault::Remove));
         }
         // A node that is down starts with the version that the others use.
         let of_others = world.nodes.iter().filter_map(|node| node.writer.as_ref()).map(Writer::version).max();
@@ -347,5 +347,19 @@ impl Run {
     pub fn explains(&self, attempt: &Attempt, may_await_copy: bool) -> bool {
         self.timeline.explains(attempt, may_await_copy)
             || self.features.has(Feature::Overflow) && self.timeline.may_have_full_log(attempt)
+            || attempt.error.is_none() && attempt.ended - attempt.began <= self.transfer_time(attempt)
+    }
+
+    /// Returns how long one node's link takes to carry the values from the time of a request to all other racks.
+    fn transfer_time(&self, attempt: &Attempt) -> u64 {
+        let (Some(bandwidth), Some(workload)) = (self.world.nodes[attempt.node].bandwidth, &self.workload) else {
+            return 0;
+        };
+        let requests = workload.keys.iter().flat_map(|key| &key.history);
+        let overlapping = requests.filter(|one| one.began <= attempt.ended && one.began + 1000 >= attempt.began);
+        let words = overlapping.flat_map(|request| request.commands.iter().flatten());
+        let bytes: u64 = words.filter_map(|word| word.split_once('~')?.1.parse::<u64>().ok()).sum();
+        let other_racks = self.world.nodes.iter().map(|node| node.place.rack).max().unwrap_or(0);
+        1000 * bytes * other_racks as u64 / bandwidth as u64
     }
 }

@@ -307,6 +307,10 @@ impl KeyCase<'_> {
                 (may_vanish, rules) = (true, Rules::Conflicts);
             }
         }
+        if rules == Rules::Conflicts {
+            let found = |decision: &Request| history.iter().find_map(|update| decision.deadline_found_by(update));
+            history.extend(history.iter().filter_map(found).collect::<Vec<_>>());
+        }
         history.extend(may_vanish.then(|| Request::possible_deletion(first)));
         (history, rules)
     }
