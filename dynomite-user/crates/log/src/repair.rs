@@ -9,6 +9,7 @@
 //! | `publish`, `image_rate` | logs this replica's value for all others |
 //! | `serve` | answers the requests of other replicas |
 //! | `listing`, `bridge` | fills the queue from the scans of a rebuild, and from the reduced keys of another replica |
+//! | `suspects` | fills the queue after lost replies, and from derived effects with doubtful sources |
 //! | `resync` | the causes of a rebuild |
 //! | `blocking` | says which decisions wait for a key |
 //! | `losses` | reports the writes that no replica has |
@@ -27,6 +28,7 @@ pub mod queue;
 pub mod resolve;
 pub mod resync;
 pub mod serve;
+pub mod suspects;
 
 use std::time::Duration;
 

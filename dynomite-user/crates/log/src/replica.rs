@@ -31,7 +31,6 @@ mod streams;
 
 use std::collections::VecDeque;
 
-use dynomite_base::Moment;
 use dynomite_ring::TokenSet;
 
 use self::apply::flush::Listing;
@@ -110,6 +109,10 @@ impl Replica {
         &self.state
     }
 
+    pub fn session(&self) -> &Session {
+        &self.session
+    }
+
     pub fn repair(&self) -> &Repair {
         &self.repair
     }
@@ -129,24 +132,6 @@ impl Replica {
     /// Returns the committed entries that the datastore has.
     pub fn applied(&self) -> &Vector {
         &self.state.applied
-    }
-
-    /// Returns true if a batch from before this time may have written entries that `applied` does not have yet.
-    pub fn may_have_written_by(&self, time: Moment) -> bool {
-        let writes = |flight: &Flight| flight.has_writes || flight.applied != self.state.applied;
-        self.session.flight().is_some_and(|flight| flight.sent_at <= time && writes(flight))
-    }
-
-    pub fn is_down(&self) -> bool {
-        self.session.is_down()
-    }
-
-    pub fn is_busy(&self) -> bool {
-        self.session.flight().is_some() || self.session.is_greeting()
-    }
-
-    pub fn is_writing_marker(&self) -> bool {
-        self.session.flight().is_some_and(|flight| flight.marker.is_some())
     }
 
     /// Takes the replica out of a report if its log cannot merge with this one.
@@ -194,7 +179,8 @@ impl Replica {
             }
             Message::Keys { id, keys, cursor, session } => self.on_keys(id, &keys, cursor, session, cx),
             _ if !is_in_group => {}
-            Message::RequestVote { position, .. } if !self.may_vote_for(from, position, cx) => {}
+            Message::RequestVote { position, .. }
+                if !self.state.may_vote_for(from, position, self.session.has_answered(), cx) => {}
             Message::RequestVote { .. } => self.state.election.on_vote_request(from, &message, &self.state.log, cx),
             Message::Vote { term, is_pre_vote, origin } => {
                 self.state.election.on_vote(
@@ -238,7 +224,7 @@ impl Replica {
         let fitness = self.fitness(cx);
         if !cx.members.is_replica(cx.id) {
             self.state.election.step_down("it is no member");
-        } else if self.state.election.leader(cx).is_some() || self.may_stand(cx) {
+        } else if self.state.election.leader(cx).is_some() || self.state.may_stand(self.session.has_answered(), cx) {
             self.state.election.campaign_if_due(fitness == Fitness::Fit, &mut self.state.log.store, cx);
         }
         if !self.session.flight().is_some_and(Flight::decides) {
@@ -252,12 +238,12 @@ impl Replica {
             self.state.election.hand_over(fitness, is_writing, &self.state.log, cx);
         }
         self.confirm(cx);
-        self.give_up_decisions(cx);
+        self.session.give_up_decisions(self.state.election.led_term(), cx);
         self.reduce_if_due(cx);
         self.continue_rebuild(cx);
         let is_restoring = self.session.flight().is_some_and(|flight| flight.has_copies);
         self.repair.ask_for_keys(&self.state, &mut self.feed, is_restoring, cx);
-        self.time_untainted(cx.now);
+        self.state.speculation.set_untainted(self.is_untainted(), cx.now);
     }
 
     /// The way to this node is new, or its datastore is back, so an earlier question or its answer may be lost.

@@ -221,7 +221,7 @@ impl Router {
         if let (Choice::Execute(_) | Choice::Final(..), Some(replica)) = (choice, replica) {
             if task.call.is_cached && matches!(choice, Choice::Final(..)) {
                 // The datastore reports a change before it answers the batch, and the client may already have heard of it.
-                if replica.may_have_written_by(task.since) {
+                if replica.session().may_have_written_by(task.since, replica.applied()) {
                     self.behind_batch.push(number);
                     self.has_waiting = true;
                     return task.state = State::Waiting(Failure::Lagging);

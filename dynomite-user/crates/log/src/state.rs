@@ -1,12 +1,14 @@
 //! The state of a replica that all its parts read: its log, its role, and what its datastore has.
 //! The files below answer questions about that state.
 
+pub mod ancestors;
 pub mod effects;
 pub mod identity;
 pub mod open_keys;
 pub mod phase;
 pub mod standing;
 pub mod supply;
+pub mod votes;
 pub mod witnesses;
 
 use std::sync::Arc;

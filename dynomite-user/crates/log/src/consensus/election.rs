@@ -29,6 +29,7 @@ use crate::base::rules::{Rule, invariant};
 use crate::consensus::delay;
 use crate::context::{Context, Event};
 use crate::model::entry::{Base, Entry, Term, Voter};
+use crate::model::marker::Executed;
 use crate::model::position::{NodeId, Origin, Vector};
 use crate::storage::record::Record;
 use crate::storage::store::Store;
@@ -427,6 +428,15 @@ impl Election {
             self.commit_to(matched, store, cx);
         }
         matched
+    }
+
+    /// Returns true if no other replica can have a decision that this log lacks, or can repeat its calls as the leader.
+    pub fn has_decided_alone(&self, decision: &Executed, view: &View) -> bool {
+        // An earlier incarnation may have sent the decision before it lost its log.
+        decision.term.1 == self.origin()
+            && decision.term == self.base().term
+            && self.voters().len() == 1
+            && view.members.group().count() == 1
     }
 }
 

@@ -19,7 +19,7 @@ pub struct Speculation {
     pub unanswered: Vec<u8>,
     pub suspects: Option<Suspects>,
     /// Since when this process has known of no wrong value in the datastore.
-    pub untainted_since: Option<Moment>,
+    untainted_since: Option<Moment>,
 }
 
 impl Speculation {
@@ -51,6 +51,10 @@ impl Speculation {
     /// The datastore has answered a batch.
     pub fn on_answer(&mut self) {
         self.suspects = None;
+    }
+
+    pub fn set_untainted(&mut self, is_untainted: bool, now: Moment) {
+        self.untainted_since = is_untainted.then(|| self.untainted_since.unwrap_or(now));
     }
 
     /// A read within this time has seen no write that is known to be void.

@@ -17,6 +17,8 @@ use crate::model::entry::Entry;
 use crate::model::marker::Marker;
 use crate::model::position::{NodeId, Vector};
 use crate::state::ReplicaState;
+use crate::state::identity::Identity;
+use crate::storage::record::Record;
 use crate::storage::record::Skip;
 use crate::storage::stale::Staleness;
 use crate::transport::feed::Feed;
@@ -96,6 +98,13 @@ impl Bridge {
             return None;
         }
         self.list.take()
+    }
+
+    /// The datastore has executed `due_flush`, which no replay repeats.
+    pub fn end_skipped_flush(&mut self, identity: &mut Identity, cx: &mut Context) {
+        self.last_skip.flushes.pop();
+        identity.invalidate_markers();
+        cx.record(&Record::Skip(Box::new(self.last_skip.clone())));
     }
 }
 

@@ -406,6 +406,16 @@ impl Audit {
         let (missing, found): (Vec<i64>, Vec<i64>) = own.partition(|deadline| *deadline == ABSENT);
         self.tally((found.len() as u64, missing.len() as u64), sample, view.now);
     }
+
+    /// Returns true if a rebuild from this source deletes most keys of this datastore.
+    pub fn has_far_more_keys_than(&self, source: NodeId, view: &View) -> bool {
+        // The reports of the oldest version have no clock and no counts.
+        let Some(report) = view.peers.last_report(source).filter(|one| one.history.clock.is_some()) else {
+            return false;
+        };
+        let own = self.counts().total();
+        own >= MISSING_MIN && report.history.keys.total() < own / 2
+    }
 }
 
 impl Replica {

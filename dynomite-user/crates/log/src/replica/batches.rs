@@ -23,7 +23,6 @@ use crate::base::rules::invariant;
 use crate::context::Context;
 use crate::state::phase::Stop;
 use crate::transport::patience;
-use crate::transport::view::View;
 
 /// After this time without a reply the replica is unable, and a leader hands over. A script may take until its
 /// deadline, and so may a call that is repeated after such a change.
@@ -56,7 +55,7 @@ impl Replica {
         if self.listing.is_none() && self.repair.bridge.is_idle() {
             self.state.pass_executed_entries();
         }
-        let mut flight = self.begin_flight(cx);
+        let mut flight = self.session.begin_flight(&self.state.applied, cx);
         match self.state.phase.stop() {
             Stop::Running => {}
             // The next process goes on from the marker.
@@ -65,14 +64,14 @@ impl Replica {
                 if self.state.phase.is_whole()
                     && (self.state.log.next(&self.state.applied).is_some()
                         || self.repair.bridge.due_flush().is_some()) => {}
-            Stop::Sealing if self.may_seal(cx) => {
+            Stop::Sealing if self.state.may_seal(!self.repair.queue.is_empty(), cx) => {
                 self.state.phase.advance_stop(Stop::Sealed);
                 return self.send_flight(flight, cx);
             }
             Stop::Sealing | Stop::Sealed => return self.state.phase.advance_stop(Stop::Sealed),
         }
         if self.state.phase.is_deleting() {
-            if self.plan_deletion(&mut flight, cx) {
+            if self.state.phase.deletion_mut().is_some_and(|deletion| deletion.plan_step(&mut flight, cx)) {
                 self.send_flight(flight, cx);
             }
             return;
@@ -146,15 +145,6 @@ impl Replica {
         }
     }
 
-    fn begin_flight(&mut self, view: &View) -> Box<Flight> {
-        let mut flight = self.session.new_flight(view.settings.databases);
-        flight.applied.clone_from(&self.state.applied);
-        flight.sent_at = view.now;
-        flight.on_disk = view.on_disk;
-        flight.overdue_at = view.now + view.extended(SILENCE);
-        flight
-    }
-
     /// Between two attempts to write, a datastore that refuses writes serves the reads.
     #[cold]
     fn send_reads(&mut self, jobs: &mut VecDeque<Job>, cx: &mut Context) {
@@ -165,7 +155,7 @@ impl Replica {
         if !self.is_read_only(cx) {
             return;
         }
-        let mut flight = self.begin_flight(cx);
+        let mut flight = self.session.begin_flight(&self.state.applied, cx);
         flight.write_error = self.session.write_error(cx.now).cloned();
         self.plan_rest(&mut flight, jobs, false, cx);
         if flight.batch.count() > 0 || !flight.jobs.is_empty() {

@@ -4,7 +4,7 @@ use super::Replica;
 use crate::context::Context;
 use crate::model::marker::Marker;
 use crate::repair::bridge::{Bridge, List};
-use crate::storage::record::{Record, Skip};
+use crate::storage::record::Skip;
 
 impl Replica {
     /// Skips the entries of a complete list. Call this between two batches. Returns true if it has done so.
@@ -37,13 +37,6 @@ impl Replica {
         self.files.begin_soon();
         self.fetch(source, cx);
         true
-    }
-
-    /// The datastore has executed `due_flush`, which no replay repeats.
-    pub fn end_skipped_flush(&mut self, cx: &mut Context) {
-        self.repair.bridge.last_skip.flushes.pop();
-        self.state.identity.invalidate_markers();
-        cx.record(&Record::Skip(Box::new(self.repair.bridge.last_skip.clone())));
     }
 
     /// The datastore gets all keys, or is the best one although it lacks some.

@@ -83,6 +83,6 @@ impl Replica {
         let origin = self.stream_for_entry(&Flight { applied: self.state.applied.clone(), ..Flight::default() }, cx);
         let (number, micros, shard) = (self.state.log.logged().get(origin) + 1, cx.next_stamp(), cx.tokens.id());
         let seen = self.state.log.logged().clone();
-        self.publish(Entry { origin, number, micros, shard, seen, decision: None, effects: effects.into() }, cx);
+        self.state.publish(Entry { origin, number, micros, shard, seen, decision: None, effects: effects.into() }, cx);
     }
 }

@@ -5,4 +5,3 @@ pub mod rebuild;
 pub mod recovery;
 pub mod retirement;
 pub mod source;
-pub mod votes;

@@ -1,13 +1,11 @@
 //! Says how well a replica can serve, and when it may stop. `obstacle` is the only place that decides the former.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::Replica;
 use super::apply::flush::Listing;
 use crate::base::rules::Rule;
 use crate::context::status::{Inflow, Obstacle, PeerLag, Status};
-use crate::model::entry::Entry;
 use crate::model::fault::Fault;
 use crate::model::members::Member;
 use crate::model::position::{GENERATION, Origin, Vector};
@@ -21,21 +19,12 @@ use crate::transport::view::View;
 const LAG_MAX: Duration = Duration::from_secs(1);
 
 impl Replica {
-    fn diverged_entries(&self, view: &View) -> [u64; 2] {
-        let (own, theirs) = match (self.state.phase.stage(), self.rivals.lasting(view).next()) {
-            (Stage::SetAside(history), _) => (history, self.state.log.logged()),
-            (_, Some((_, rival))) => (self.state.log.logged(), &rival.logged),
-            (_, None) => return [0, 0],
-        };
-        [(own, theirs), (theirs, own)].map(|(one, other)| one.filtered(|origin, _| origin != GENERATION).beyond(other))
-    }
-
     /// Returns why the datastore cannot serve all calls, and which ones it can execute all the same.
     pub fn obstacle(&self, view: &View) -> Option<(&str, Fitness)> {
         let Some(why) = self.session.obstacle(view.now) else { return self.obstacle_of_data(view) };
         let serves_reads = self.session.write_error(view.now).is_some()
             && self.obstacle_of_data(view).is_none()
-            && self.is_last_resort(view);
+            && self.state.is_last_resort(view);
         Some((why, if serves_reads { Fitness::ReadOnly } else { Fitness::Unable }))
     }
 
@@ -71,18 +60,6 @@ impl Replica {
         } else {
             self.streams.is_catching_up().then_some(("the datastore is catching up", Fitness::Behind))
         }
-    }
-
-    /// Returns true if no replica of the datacenter takes writes, and none that serves reads has this one's next write.
-    fn is_last_resort(&self, view: &View) -> bool {
-        let next = self.state.next_write();
-        view.members.group().all(|id| match view.peers.fitness(id, view.now) {
-            Fitness::Unable => true,
-            Fitness::ReadOnly => {
-                next.zip(view.peers.last_report(id)).is_none_or(|(next, one)| !next.is_within(&one.applied))
-            }
-            Fitness::Behind | Fitness::Fit => false,
-        })
     }
 
     /// Returns true if the datastore serves reads, and its error for writes is the best reply that a client can get.
@@ -232,9 +209,9 @@ impl Replica {
             is_full: self.state.log.is_full(view),
             has_wrong_clock: view.clocks.is_wrong(),
             has_foreign_keys: self.state.phase.is_foreign(),
-            diverged_from: self.diverged_from(view),
+            diverged_from: self.rivals.diverged_from(&self.state.phase, view),
             loss: self.repair.losses.loss(view),
-            diverged_entries: self.diverged_entries(view),
+            diverged_entries: self.rivals.diverged_entries(&self.state.phase, self.state.log.logged(), view),
             unapplied: self.state.log.logged().beyond(&self.state.applied),
             keys_in_doubt: self.repair.queue.len(),
             keys_stale: self.repair.queue.stale().len(),
@@ -269,33 +246,5 @@ impl Replica {
         if self.state.phase.stop() == Stop::Running && self.may_stop(view) {
             self.state.phase.advance_stop(Stop::Sealing);
         }
-    }
-
-    pub fn is_sealed(&self) -> bool {
-        match self.state.phase.stop() {
-            _ if self.session.flight().is_some() => false,
-            Stop::Running => false,
-            Stop::Sealing => !self.session.is_established() || self.session.is_refused(),
-            Stop::Sealed => true,
-        }
-    }
-
-    /// Returns true if the marker says all about the datastore, and another replica has this one's entries.
-    pub fn may_seal(&self, view: &View) -> bool {
-        let has_own = |member: &Member| {
-            view.peers.last_report(member.id).is_some_and(|report| report.logged.includes(&self.state.own_entries()))
-        };
-        // A follower commits before its leader does. A leader that has lost its term never learns of that commit.
-        let mut elsewhere = Vector::default();
-        view.others()
-            .filter_map(|member| view.peers.last_report(member.id))
-            .for_each(|one| elsewhere.join(&one.logged));
-        let is_own_commit =
-            |entry: &Arc<Entry>| entry.origin == self.state.election.base().stream && !entry.effects.is_empty();
-        let has_own_commit =
-            self.state.election.leader(view).is_none() && self.state.log.beyond(&elsewhere).any(is_own_commit);
-        let is_shared = view.others().any(has_own) && !has_own_commit || view.others().next().is_none();
-        let is_final = self.repair.queue.is_empty() && self.state.reached(&self.state.applied) == self.state.applied;
-        self.state.phase.is_whole() && is_final && is_shared && !self.state.awaits_witnesses(view)
     }
 }

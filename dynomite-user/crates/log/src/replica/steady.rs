@@ -61,12 +61,6 @@ impl Replica {
         self.holds_entries || !cx.cached_reads.is_empty() || self.pace.idle_for(cx.now) >= IDLE_PERIOD
     }
 
-    /// Returns true if the replies that are awaited concern only calls and entries.
-    #[inline]
-    pub fn has_routine_batch(&self) -> bool {
-        self.session.flight().is_some_and(Flight::is_routine)
-    }
-
     /// Returns true if `review` would do no more than `serve`.
     pub fn is_steady(&self, view: &View) -> bool {
         let is_healthy = self.fitness(view) == Fitness::Fit

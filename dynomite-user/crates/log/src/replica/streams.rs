@@ -15,7 +15,6 @@ use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::merge::reduced::Saved;
 use crate::model::entry::Entry;
-use crate::model::marker::Marker;
 use crate::model::position::{NodeId, Origin, Vector};
 use crate::model::version::Version;
 use crate::repair::resync::ResyncCause;
@@ -306,7 +305,9 @@ impl Replica {
                 Branch::GapWhileWhole.record_if(|| self.state.phase.is_whole());
                 let is_overdue = cx.now.since(*self.streams.gap_since.get_or_insert(cx.now)) >= GAP_TIMEOUT;
                 // A skip past the datastore's position would keep its unlogged writes from being merged.
-                let lower = cx.reachable().find(|(_, one)| is_ahead(one) && !self.may_open_gap(&one.floor));
+                let lower = cx.reachable().find(|(_, one)| {
+                    is_ahead(one) && !self.state.may_open_gap(&one.floor, self.session.has_answered())
+                });
                 let awaits_lower =
                     lower.is_none() && (!self.session.has_answered() || cx.reachable().count() < cx.others().count());
                 let floor = lower.map_or(floor, |(_, report)| report.floor.clone());
@@ -326,17 +327,6 @@ impl Replica {
             None => self.streams.gap_since = None,
         }
         source.into_iter().for_each(|source| self.fetch(source, cx));
-    }
-
-    /// Returns true if the datastore of an incomplete replica may follow this log now, and could not after a skip to `floor`.
-    fn may_open_gap(&self, floor: &Vector) -> bool {
-        if self.state.phase.is_whole() || !Rule::LowFloor.holds() {
-            return false;
-        }
-        match self.state.phase.claim().map(Marker::reached) {
-            Some(reached) => reached.includes(self.state.log.floor()) && !reached.includes(floor),
-            None => !self.session.has_answered(),
-        }
     }
 
     /// Lets the log go on behind entries that it never had, and of which it knows nothing.

@@ -198,4 +198,20 @@ impl ReplicaState {
         let is_new = self.phase.is_without_source() && self.identity.is_unused() && !self.identity.has_written(marker);
         is_new && history::includes(&marker.applied, self.log.floor())
     }
+
+    /// Returns true if other replicas have begun the shard without this one.
+    pub fn is_late(&self, view: &View) -> bool {
+        let is_founder = view.reachable().any(|(_, report)| report.founders.contains(&self.election.origin()));
+        !is_founder && view.sources().next().is_some()
+    }
+
+    /// Returns true if a Redis has keys from before the log, and other replicas have begun the shard without them.
+    pub fn has_late_keys(&self, view: &View) -> bool {
+        let has_unknown_keys = self.identity.has_own_keys() && self.phase.survey().marker.is_none();
+        has_unknown_keys
+            && self.phase.survey().keys > 0
+            && self.phase.is_without_source()
+            && !view.settings.has_memcached()
+            && self.is_late(view)
+    }
 }

@@ -1,15 +1,18 @@
-//! Says from which replicas this one can get entries, and which entries the others no longer need from it.
+//! Says from which replicas this one can get entries, gives them its own ones, and says which entries they no longer need.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::ReplicaState;
 use crate::base::rules::Rule;
+use crate::context::Context;
 use crate::model::entry::Entry;
+use crate::model::marker::Marker;
 use crate::model::members::Member;
-use crate::model::position::Vector;
+use crate::model::position::{NodeId, Vector};
 use crate::storage::log::room_for_keys;
-use crate::transport::message::{Content, ReplicaReport};
+use crate::storage::record::Record;
+use crate::transport::message::{Content, Fitness, Message, ReplicaReport};
 use crate::transport::view::View;
 
 /// A replica that has returned passes its calls on when another one lacks none of its entries that are older than this.
@@ -102,5 +105,62 @@ impl ReplicaState {
         let is_excused = |member: &Member| !member.is_in_own_rack && !view.peers.is_reachable(member.id, view.now);
         owners().any(is_complete)
             && (!self.phase.is_whole() || owners().all(|member| is_complete(member) || is_excused(member)))
+    }
+
+    /// Appends an entry that the datastore has, and sends it to the other replicas.
+    pub fn append_own(&mut self, entry: Entry, cx: &mut Context) {
+        self.applied.set(entry.origin, entry.number);
+        self.publish(entry, cx);
+    }
+
+    /// The same for an entry that the datastore gets later.
+    pub fn publish(&mut self, entry: Entry, cx: &mut Context) {
+        let entry = std::sync::Arc::new(entry);
+        cx.record(&Record::Entry(entry.clone()));
+        self.log.store.append(entry.clone(), cx.now);
+        for id in cx.others().map(|member| member.id).collect::<smallvec::SmallVec<[NodeId; 8]>>() {
+            cx.send_if_heard(id, Message::Entries { entries: vec![entry.clone()], more: None });
+        }
+    }
+
+    /// Returns true if no replica of the datacenter takes writes, and none that serves reads has this one's next write.
+    pub fn is_last_resort(&self, view: &View) -> bool {
+        let next = self.next_write();
+        view.members.group().all(|id| match view.peers.fitness(id, view.now) {
+            Fitness::Unable => true,
+            Fitness::ReadOnly => {
+                next.zip(view.peers.last_report(id)).is_none_or(|(next, one)| !next.is_within(&one.applied))
+            }
+            Fitness::Behind | Fitness::Fit => false,
+        })
+    }
+
+    /// Returns true if the marker says all about the datastore, and another replica has this one's entries.
+    pub fn may_seal(&self, has_dirty_keys: bool, view: &View) -> bool {
+        let has_own = |member: &Member| {
+            view.peers.last_report(member.id).is_some_and(|report| report.logged.includes(&self.own_entries()))
+        };
+        // A follower commits before its leader does. A leader that has lost its term never learns of that commit.
+        let mut elsewhere = Vector::default();
+        view.others()
+            .filter_map(|member| view.peers.last_report(member.id))
+            .for_each(|one| elsewhere.join(&one.logged));
+        let is_own_commit =
+            |entry: &Arc<Entry>| entry.origin == self.election.base().stream && !entry.effects.is_empty();
+        let has_own_commit = self.election.leader(view).is_none() && self.log.beyond(&elsewhere).any(is_own_commit);
+        let is_shared = view.others().any(has_own) && !has_own_commit || view.others().next().is_none();
+        let is_final = !has_dirty_keys && self.reached(&self.applied) == self.applied;
+        self.phase.is_whole() && is_final && is_shared && !self.awaits_witnesses(view)
+    }
+
+    /// Returns true if the datastore of an incomplete replica may follow this log now, and could not after a skip to `floor`.
+    pub fn may_open_gap(&self, floor: &Vector, has_answered: bool) -> bool {
+        if self.phase.is_whole() || !Rule::LowFloor.holds() {
+            return false;
+        }
+        match self.phase.claim().map(Marker::reached) {
+            Some(reached) => reached.includes(self.log.floor()) && !reached.includes(floor),
+            None => !has_answered,
+        }
     }
 }

@@ -16,7 +16,6 @@ use crate::datastore::memcached::Driver;
 use crate::datastore::redis::recorder::Recorder;
 use crate::model::effect::Value;
 use crate::model::marker::{ONLY_FIRST_DATABASE, tokens_of_field};
-use crate::replica::Replica;
 use crate::storage::record::Recovered;
 
 /// The commands of `greet_datastore` behind those of the settings.
@@ -110,12 +109,12 @@ impl Writer {
     pub fn is_datastore_idle(&self) -> bool {
         self.datastore.is_connected
             && self.datastore.awaited.is_empty()
-            && self.replicas().all(|(one, _)| !one.is_busy())
+            && self.replicas().all(|(one, _)| !one.session().is_busy())
     }
 
     #[inline]
     pub(super) fn ask_for_positions(&mut self) {
-        let is_needed = self.datastore.is_connected && self.replicas().any(|(replica, _)| replica.is_down());
+        let is_needed = self.datastore.is_connected && self.replicas().any(|(replica, _)| replica.session().is_down());
         if is_needed && !self.datastore.reads_markers() {
             self.greet_datastore();
         }
@@ -164,7 +163,7 @@ impl Writer {
         if let Some(shard) = self.shards.get_mut(&id)
             && let Some(used) = shard.on_datastore(inbox)
         {
-            let is_busy = shard.replica.as_ref().is_some_and(Replica::is_busy);
+            let is_busy = shard.replica.as_ref().is_some_and(|replica| replica.session().is_busy());
             self.out.closes_datastore |= shard.cx.out.closes_datastore;
             return (used, !is_busy || !shard.cx.out.to_datastore.is_empty());
         }
@@ -215,7 +214,8 @@ impl Writer {
             let counting = markers[..at].iter().fold(tokens.clone(), |rest, (smaller, _)| rest.without(smaller));
             if marker.is_empty() {
                 // A former owner must not divide a shard that the present owners have merged since.
-                let has_idle_replica = |shard: &Shard| shard.replica.as_ref().is_some_and(|one| !one.is_busy());
+                let has_idle_replica =
+                    |shard: &Shard| shard.replica.as_ref().is_some_and(|one| !one.session().is_busy());
                 for id in self.ids(|shard| has_idle_replica(shard) && shard.tokens().is_cut_by(&counting)) {
                     self.divide(id, &counting);
                 }
@@ -226,9 +226,9 @@ impl Writer {
         }
         let marker_of = |shard: &Shard| markers.iter().find(|(tokens, _)| tokens.overlaps(shard.tokens()));
         let cut_by_ancestor = |shard: &Shard| {
-            let replica = shard.replica.as_ref().filter(|replica| replica.is_down())?;
+            let replica = shard.replica.as_ref().filter(|replica| replica.session().is_down())?;
             let marker = marker_of(shard).map(|(_, marker)| *marker);
-            Some((shard.tokens().id(), replica.ancestor_to_divide_by(marker, !markers.is_empty(), &shard.cx)?))
+            Some((shard.tokens().id(), replica.state().ancestor_to_divide_by(marker, !markers.is_empty(), &shard.cx)?))
         };
         let next_cut = |writer: &Writer| writer.shards.values().find_map(cut_by_ancestor);
         while let Some((id, by)) = next_cut(self) {
@@ -243,7 +243,7 @@ impl Writer {
         self.share();
         for (id, shard) in self.shards.iter_mut() {
             let marker = marker_of(shard).map(|(_, marker)| *marker);
-            let waiting = shard.replica.as_mut().filter(|replica| replica.is_down());
+            let waiting = shard.replica.as_mut().filter(|replica| replica.session().is_down());
             let count = waiting.and_then(|replica| replica.asks_for_older_files(marker, &shard.cx));
             self.out.older_files.extend(count.map(|count| (*id, count)));
         }
@@ -252,10 +252,11 @@ impl Writer {
             return;
         }
         // A batch in progress writes its keys and its marker before a new replica counts the datastore's keys.
-        let has_markers = !markers.is_empty() || self.replicas().any(|(replica, _)| replica.is_writing_marker());
+        let has_markers =
+            !markers.is_empty() || self.replicas().any(|(replica, _)| replica.session().is_writing_marker());
         self.each(|shard| {
             let tokens = marker_of(shard).map_or(shard.tokens(), |(tokens, _)| tokens).clone();
-            let waiting = shard.replica.as_mut().filter(|replica| Replica::is_down(replica));
+            let waiting = shard.replica.as_mut().filter(|replica| replica.session().is_down());
             waiting.into_iter().for_each(|replica| replica.connect(&tokens, has_markers, &mut shard.cx));
         });
     }

@@ -35,7 +35,9 @@ impl Writer {
     /// Returns true if closing the links would fail no call and leave no entry behind.
     pub fn may_close(&self) -> bool {
         self.shards.values().all(|shard| shard.router.is_quiet())
-            && self.replicas().all(|(replica, cx)| if cx.seals { replica.is_sealed() } else { replica.may_stop(cx) })
+            && self.replicas().all(|(replica, cx)| {
+                if cx.seals { replica.session().is_sealed(replica.phase().stop()) } else { replica.may_stop(cx) }
+            })
     }
 
     /// Returns true if other replicas have every write of this node.

@@ -11,7 +11,6 @@ use dynomite_ring::TokenSet;
 use super::shard::Shard;
 use super::{FileChange, Output, Writer};
 use crate::model::call::Failure;
-use crate::replica::Replica;
 use crate::state::phase::Stage;
 use crate::storage::record::Recovered;
 use crate::transport::peers::REPORT_PERIOD;
@@ -201,7 +200,7 @@ impl Writer {
         let first =
             self.replicas().filter(|(replica, _)| replica.phase().is_scanning()).map(|(_, cx)| order(&cx.tokens)).min();
         let copiers = self.replicas().filter(|(replica, _)| replica.repair().queue.wants_any()).count() as u32;
-        let has_late_keys = self.replicas().any(|(replica, cx)| replica.has_late_keys(cx));
+        let has_late_keys = self.replicas().any(|(replica, cx)| replica.state().has_late_keys(cx));
         let (limit, is_settled) = (self.cx.bytes_max, ring.has(self.cx.id) && !self.partition.is_due);
         for Shard { replica, cx, .. } in self.shards.values_mut() {
             let Some(replica) = replica else { continue };
@@ -215,5 +214,5 @@ impl Writer {
 }
 
 fn is_busy(shard: &Shard) -> bool {
-    shard.replica.as_ref().is_some_and(Replica::is_busy)
+    shard.replica.as_ref().is_some_and(|replica| replica.session().is_busy())
 }

@@ -15,53 +15,13 @@ use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::merge::Merged;
 use crate::merge::probes::may_have_expired;
-use crate::model::effect::{Effect, Effects, Head, Kind, derived};
+use crate::model::effect::{Effect, Head, Kind, derived};
 use crate::model::entry::Entry;
 use crate::model::position::Vector;
 use crate::model::trouble::Trouble;
 use crate::repair::key::Cause;
-use crate::repair::queue::Exit;
-use crate::replica::Replica;
 use crate::replica::batches::flight::Flight;
 use crate::transport::view::View;
-
-impl Replica {
-    /// Marks the destinations whose sources may have other values at replicas that see no reason to doubt them.
-    pub fn check_own_sources(&mut self, flight: &Flight, effects: &Bytes, cx: &mut Context) {
-        // A plain entry does not name the open decisions that the datastore has.
-        let has_open = !flight.decides()
-            && self.state.speculation.executed().is_some_and(|last| last.number > flight.applied.get(last.stream));
-        if self.repair.queue.is_empty() && !has_open {
-            return;
-        }
-        let (mut open, mut is_doubtful) = (None, false);
-        for effect in Effects::of(effects).with_sources() {
-            match effect.head.kind {
-                Kind::Source => {
-                    let read =
-                        || self.state.effects_between(&flight.applied, &self.state.reached(&flight.applied), |_| true);
-                    let writes = |other: &Effect| other.head.kind == Kind::Flush || other.key == effect.key;
-                    is_doubtful |= self.repair.queue.trouble(&effect.key).is_some()
-                        || has_open && open.get_or_insert_with(read).iter().any(|(_, other)| writes(other));
-                }
-                Kind::Derived if std::mem::take(&mut is_doubtful) && Rule::Sources.holds() => {
-                    self.repair.queue.suspect(&effect.key, Cause::Unlogged, cx);
-                }
-                // The other replicas may ask for this value, and no other one is better.
-                Kind::Derived
-                    if self
-                        .repair
-                        .queue
-                        .get(&effect.key)
-                        .is_some_and(|own| own.is_wanted() && own.staleness.is_none()) =>
-                {
-                    self.repair.queue.on_new_value(&effect.key, Exit::Overwritten, cx);
-                }
-                _ => {}
-            }
-        }
-    }
-}
 
 impl Applier<'_> {
     /// Adds the probes of a derived effect, with which `merged` begins unless a later write has overwritten its key.

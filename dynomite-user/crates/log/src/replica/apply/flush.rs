@@ -342,7 +342,7 @@ impl Replica {
         self.held.hold_until_applied(job, &entry, reply);
         match job.term {
             Some(_) => self.state.election.propose(entry, &self.state.log, cx),
-            None => self.publish(entry, cx),
+            None => self.state.publish(entry, cx),
         }
     }
 }

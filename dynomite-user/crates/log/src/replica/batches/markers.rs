@@ -144,7 +144,7 @@ impl Replica {
             && !flight.has_writes
             && flight.steps.is_empty()
             && self.state.applied == *self.state.log.logged()
-            && self.may_seal(view)
+            && self.state.may_seal(!self.repair.queue.is_empty(), view)
     }
 
     /// Gives the entry of a batch its stream and its number, and returns the marker behind the batch.

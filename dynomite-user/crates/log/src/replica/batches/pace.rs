@@ -42,7 +42,7 @@ impl Replica {
 
     /// Lets the next batch wait for further entries, if it may. Returns until when. No call may need that batch.
     pub fn collect_entries(&mut self, is_unwatched: bool, now: Moment) -> Option<Moment> {
-        if self.is_busy() || !self.has_steady_load(now) {
+        if self.session.is_busy() || !self.has_steady_load(now) {
             return None;
         }
         let bytes = self.state.log.bytes_appended().wrapping_sub(self.pace.bytes_before);

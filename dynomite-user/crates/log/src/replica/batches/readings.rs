@@ -109,8 +109,10 @@ impl Replica {
                 }
             }
             Reading::DoomedKeys(scan) => {
-                if let Some((cursor, keys)) = scan.read(replies) {
-                    self.on_doomed_keys(keys, cursor, cx);
+                if let Some((cursor, keys)) = scan.read(replies)
+                    && let Some(deletion) = self.state.phase.deletion_mut()
+                {
+                    deletion.on_keys(keys, cursor, cx);
                 }
             }
             Reading::Listing(scan) => self.applier().on_listed_keys(scan.read(replies), cx),

@@ -12,7 +12,7 @@ use crate::model::call::{Failure, Replies};
 use crate::model::effect::{Effects, Value};
 use crate::model::entry::{Decision, Entry};
 use crate::model::marker::Executed;
-use crate::model::position::{NodeId, Origin};
+use crate::model::position::Origin;
 use crate::model::version::Version;
 use crate::repair::resync::ResyncCause;
 use crate::replica::execute::eviction::on_marker_evicted;
@@ -22,7 +22,6 @@ use crate::replica::redis::calls::complete_calls;
 use crate::replica::{Replica, cache};
 use crate::state::phase::Stage;
 use crate::storage::record::Record;
-use crate::transport::message::Message;
 use crate::transport::peers::REPORT_PERIOD;
 use crate::transport::view::View;
 
@@ -122,20 +121,6 @@ impl Replica {
         }
     }
 
-    /// A replica that no longer leads cannot propose the batch in progress, so its calls may go to the new leader.
-    pub fn give_up_decisions(&mut self, cx: &mut Context) {
-        if let Some(flight) = self.session.flight_mut()
-            && flight.decides()
-            && flight.term != self.state.election.led_term()
-            && cx.has_other_copy()
-        {
-            for job in flight.jobs.iter_mut().filter(|job| job.is_awaited) {
-                job.is_awaited = false;
-                cx.events.push_back(Event::Voided(job.task()));
-            }
-        }
-    }
-
     /// Gives the batch up, and returns false, if it has met other data than expected. `found` is the previous marker.
     fn check_position(&mut self, flight: &Flight, found: Option<&[u8]>, cx: &mut Context) -> bool {
         if flight
@@ -180,7 +165,7 @@ impl Replica {
         self.complete_steps(flight, &mut replies, cx);
         self.state.applied.join(&flight.applied);
         if flight.ends_skipped_flush {
-            self.end_skipped_flush(cx);
+            self.repair.bridge.end_skipped_flush(&mut self.state.identity, cx);
         } else if flight.has_copies {
             self.state.identity.invalidate_markers();
         }
@@ -259,14 +244,14 @@ impl Replica {
         let writes = if effects.is_empty() { 0 } else { flight.requests[1] };
         cx.out.observations.extend(observation::missed(writes, &cx.view));
         self.unconfirmed.add(stream, number, writes, cx);
-        self.check_own_sources(flight, &effects, cx);
+        self.repair.check_own_sources(&self.state, &flight.applied, flight.decides(), &effects, cx);
         if self.repair.queue.wants_any() {
             Effects::of(&effects).for_each(|effect| self.repair.queue.on_replacement(&effect, &mut cx.out.records));
         }
         let (micros, shard, mut seen) = (cx.next_stamp(), cx.tokens.id(), flight.applied.clone());
         let Some(term) = flight.term else {
             let entry = Entry { origin: stream, number, micros, shard, seen, decision: None, effects };
-            return self.append_own(entry, cx);
+            return self.state.append_own(entry, cx);
         };
         seen.set(stream, number - 1);
         let is_awaited_everywhere = flight.jobs.iter().any(Running::is_awaited_everywhere);
@@ -284,22 +269,6 @@ impl Replica {
         );
         self.state.election.set_quotes(quotes);
         self.state.speculation.on_executed(Executed { stream, term, number });
-    }
-
-    /// Appends an entry that the datastore has, and sends it to the other replicas.
-    pub fn append_own(&mut self, entry: Entry, cx: &mut Context) {
-        self.state.applied.set(entry.origin, entry.number);
-        self.publish(entry, cx);
-    }
-
-    /// The same for an entry that the datastore gets later.
-    pub fn publish(&mut self, entry: Entry, cx: &mut Context) {
-        let entry = std::sync::Arc::new(entry);
-        cx.record(&Record::Entry(entry.clone()));
-        self.state.log.store.append(entry.clone(), cx.now);
-        for id in cx.others().map(|member| member.id).collect::<smallvec::SmallVec<[NodeId; 8]>>() {
-            cx.send_if_heard(id, Message::Entries { entries: vec![entry.clone()], more: None });
-        }
     }
 }
 

@@ -6,9 +6,15 @@ use bytes::Bytes;
 use dynomite_base::Moment;
 use dynomite_protocol::{Databases, Refusal};
 
+use super::SILENCE;
 use super::flight::Flight;
 use crate::base::rules::invariant;
+use crate::context::{Context, Event};
 use crate::datastore::batch::Batch;
+use crate::model::entry::Term;
+use crate::model::position::Vector;
+use crate::state::phase::Stop;
+use crate::transport::view::View;
 
 /// A datastore that refuses batches is tried so often.
 const REFUSAL_PERIOD: Duration = Duration::from_millis(100);
@@ -109,9 +115,15 @@ impl Session {
         self.end_refusal();
     }
 
-    /// Returns an empty flight.
-    pub fn new_flight(&mut self, databases: Databases) -> Box<Flight> {
-        self.spare.take().unwrap_or_else(|| Box::new(Flight { batch: Batch::new(databases), ..Flight::default() }))
+    /// Returns an empty flight for a datastore that has these entries.
+    pub fn begin_flight(&mut self, applied: &Vector, view: &View) -> Box<Flight> {
+        let new = || Box::new(Flight { batch: Batch::new(view.settings.databases), ..Flight::default() });
+        let mut flight = self.spare.take().unwrap_or_else(new);
+        flight.applied.clone_from(applied);
+        flight.sent_at = view.now;
+        flight.on_disk = view.on_disk;
+        flight.overdue_at = view.now + view.extended(SILENCE);
+        flight
     }
 
     /// Takes a flight back that has ended, or was not sent.
@@ -156,5 +168,49 @@ impl Session {
 
     pub fn end_refusal(&mut self) {
         (self.refusal, self.write_error) = (None, None);
+    }
+
+    pub fn is_busy(&self) -> bool {
+        self.flight().is_some() || self.is_greeting()
+    }
+
+    pub fn is_writing_marker(&self) -> bool {
+        self.flight().is_some_and(|flight| flight.marker.is_some())
+    }
+
+    /// Returns true if the replies that are awaited concern only calls and entries.
+    #[inline]
+    pub fn has_routine_batch(&self) -> bool {
+        self.flight().is_some_and(Flight::is_routine)
+    }
+
+    /// Returns true if a batch from before this time may have written entries that `applied` does not have yet.
+    pub fn may_have_written_by(&self, time: Moment, applied: &Vector) -> bool {
+        let writes = |flight: &Flight| flight.has_writes || flight.applied != *applied;
+        self.flight().is_some_and(|flight| flight.sent_at <= time && writes(flight))
+    }
+
+    /// A replica that no longer leads cannot propose the batch in progress, so its calls may go to the new leader.
+    pub fn give_up_decisions(&mut self, led_term: Option<Term>, cx: &mut Context) {
+        if let Some(flight) = self.flight_mut()
+            && flight.decides()
+            && flight.term != led_term
+            && cx.has_other_copy()
+        {
+            for job in flight.jobs.iter_mut().filter(|job| job.is_awaited) {
+                job.is_awaited = false;
+                cx.events.push_back(Event::Voided(job.task()));
+            }
+        }
+    }
+
+    /// Returns true if a replica that has got so far with its stop sends no further batch.
+    pub fn is_sealed(&self, stop: Stop) -> bool {
+        match stop {
+            _ if self.flight().is_some() => false,
+            Stop::Running => false,
+            Stop::Sealing => !self.is_established() || self.is_refused(),
+            Stop::Sealed => true,
+        }
     }
 }

@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use dynomite_base::Moment;
 
 use super::written_keys;
 use crate::base::rules::Rule;
@@ -99,12 +98,7 @@ impl Replica {
         is_answered && self.is_untainted()
     }
 
-    pub fn time_untainted(&mut self, now: Moment) {
-        self.state.speculation.untainted_since =
-            self.is_untainted().then(|| self.state.speculation.untainted_since.unwrap_or(now));
-    }
-
-    fn is_untainted(&self) -> bool {
+    pub fn is_untainted(&self) -> bool {
         self.state.phase.is_whole() && !self.repair.queue.has_tainted()
     }
 }

@@ -129,7 +129,7 @@ impl Replica {
                 skipped.join(&copied);
             }
         }
-        if !self.state.applied.includes(&skipped) && self.is_busy() {
+        if !self.state.applied.includes(&skipped) && self.session.is_busy() {
             return;
         }
         self.state.applied.join(&skipped);

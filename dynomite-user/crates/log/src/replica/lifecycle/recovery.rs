@@ -28,7 +28,6 @@ use crate::consensus::election::Election;
 use crate::context::Context;
 use crate::datastore::batch::Frames;
 use crate::datastore::redis::recorder;
-use crate::merge::probes::may_have_expired;
 use crate::model::effect::{Effects, FUNCTIONS, Kind, Value, integer};
 use crate::model::entry::Entry;
 use crate::model::marker::{Author, Executed, Marker, Place};
@@ -353,14 +352,14 @@ impl Replica {
             return;
         }
         let unchecked = self.state.log.beyond(&checked).filter(|entry| entry.is_within(&before));
-        self.on_lost_replies(unchecked.cloned().collect(), cx);
+        self.repair.on_lost_replies(&self.state, unchecked.cloned().collect(), cx);
         if is_unlogged {
             let (number, micros, shard) = (applied.get(stream), cx.next_stamp(), cx.tokens.id());
             // The entry follows all own ones, which the datastore has.
             let entry =
                 Entry { origin: stream, number, micros, shard, seen: before, decision: None, effects: Bytes::new() };
             self.state.stream.on_recovered(number);
-            self.append_own(entry, cx);
+            self.state.append_own(entry, cx);
             self.mark_last_batch(Cause::Unlogged, last_keys, cx);
         }
         if logged == *executed {
@@ -368,40 +367,11 @@ impl Replica {
         }
         match (executed, last_keys) {
             // A copy could only come from another datacenter, and this one would decide nothing while that is away.
-            (Some(last), Some(keys)) if self.has_decided_alone(last, cx) && Rule::LostReply.holds() => {
+            (Some(last), Some(keys)) if self.state.election.has_decided_alone(last, cx) && Rule::LostReply.holds() => {
                 cx.calls.on_void_kept(cx.now);
                 self.repair.publish_now(&keys.iter().cloned().collect::<Vec<_>>(), cx);
             }
             _ => self.mark_last_batch(Cause::WrongValue, last_keys, cx),
-        }
-    }
-
-    /// Returns true if no other replica can have a decision that this log lacks, or can repeat its calls as the leader.
-    fn has_decided_alone(&self, decision: &Executed, view: &View) -> bool {
-        let election = &self.state.election;
-        // An earlier incarnation may have sent the decision before it lost its log.
-        decision.term.1 == election.origin()
-            && decision.term == election.base().term
-            && election.voters().len() == 1
-            && view.members.group().count() == 1
-    }
-
-    /// The datastore has these entries, and no process has read the replies to their effects.
-    fn on_lost_replies(&mut self, mut unchecked: Vec<Arc<Entry>>, cx: &mut Context) {
-        let (origin, stream) = (self.state.election.origin(), self.state.stream.origin());
-        unchecked.retain(|entry| entry.term().map_or(entry.origin != stream, |term| term.1 != origin));
-        unchecked.sort_by_key(|entry| entry.stamp());
-        for effect in unchecked.iter().flat_map(|entry| entry.effects()) {
-            match effect.head.kind {
-                Kind::Message => {}
-                Kind::Overwrite | Kind::Flush => self.repair.queue.on_replacement(&effect, &mut cx.out.records),
-                Kind::Derived => self.repair.queue.suspect(&effect.key, Cause::Mismatch, cx),
-                _ => self.repair.queue.suspect(&effect.key, Cause::LostReply, cx),
-            }
-            if let Some(deadline) = effect.extension() {
-                let is_late = may_have_expired(effect.head.probe, cx.wall_micros / 1000);
-                self.repair.queue.on_extension(&effect.key, deadline, is_late, &mut cx.out.records);
-            }
         }
     }
 
@@ -412,7 +382,7 @@ impl Replica {
             report_repeated_flush(cx);
         }
         let unchecked = entries.iter().filter(|entry| entry.is_within(&marker.applied) && !entry.is_within(checked));
-        self.on_lost_replies(unchecked.cloned().collect(), cx);
+        self.repair.on_lost_replies(&self.state, unchecked.cloned().collect(), cx);
         let Some(last) = self.state.speculation.executed() else { return };
         let uncommitted = self.state.applied.get(last.stream) + 1..=last.number;
         let replaces =

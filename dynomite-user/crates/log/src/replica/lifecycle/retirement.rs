@@ -69,10 +69,12 @@ impl Replica {
             self.repair.queue = Default::default();
         }
     }
+}
 
+impl Deletion {
     /// Returns false if no step of the deletion is due.
-    pub fn plan_deletion(&mut self, flight: &mut Flight, view: &View) -> bool {
-        let Stage::Deleting(Deletion { cursor, keys, due }) = self.state.phase.stage() else { return false };
+    pub fn plan_step(&self, flight: &mut Flight, view: &View) -> bool {
+        let Deletion { cursor, keys, due } = self;
         invariant!(!view.members.is_owner(view.id), "an owner deletes no shard");
         let commands = flight.push_unlinks(keys);
         flight.steps.extend((0..commands).map(|_| Step::Deleted));
@@ -82,11 +84,10 @@ impl Replica {
         *due <= view.now
     }
 
-    pub fn on_doomed_keys(&mut self, mut listed: Vec<Bytes>, next: Bytes, cx: &mut Context) {
-        if let Some(Deletion { cursor, keys, due }) = self.state.phase.deletion_mut() {
-            listed.retain(|key| cx.is_in_range(key));
-            cx.counts.keys_deleted += listed.len() as u64;
-            (*cursor, *keys, *due) = (Some(next).filter(|next| *next != START), listed, cx.now + STEP_PAUSE);
-        }
+    /// Takes the keys of a step of the scan, and its next cursor.
+    pub fn on_keys(&mut self, mut listed: Vec<Bytes>, next: Bytes, cx: &mut Context) {
+        listed.retain(|key| cx.is_in_range(key));
+        cx.counts.keys_deleted += listed.len() as u64;
+        *self = Deletion { cursor: Some(next).filter(|next| *next != START), keys: listed, due: cx.now + STEP_PAUSE };
     }
 }

@@ -14,7 +14,6 @@ use dynomite_base::Moment;
 use super::recovery::report_repeated_flush;
 use crate::base::rules::{Rule, invariant};
 use crate::context::Context;
-use crate::model::key_counts::MISSING_MIN;
 use crate::model::marker::Marker;
 use crate::model::position::{GENERATION, NodeId, Origin, Vector};
 use crate::model::version::Version;
@@ -40,7 +39,7 @@ const BEST_TIME: Duration = HEARD_FOR;
 impl Replica {
     pub fn find_source(&mut self, cx: &mut Context) {
         let has_sources = cx.sources().next().is_some();
-        let (is_late, has_marker) = (self.is_late(cx), self.state.phase.survey().marker.is_some());
+        let (is_late, has_marker) = (self.state.is_late(cx), self.state.phase.survey().marker.is_some());
         let best_since =
             self.state.phase.seeking_mut().and_then(|seeking| seeking.is_best_since.take()).unwrap_or(cx.now);
         self.state.identity.keep_plain_keys(false);
@@ -62,22 +61,6 @@ impl Replica {
             self.state.phase.go_on_seeking(false, cx);
             self.begin_if_best(best_since, cx);
         }
-    }
-
-    /// Returns true if other replicas have begun the shard without this one.
-    fn is_late(&self, view: &View) -> bool {
-        let is_founder = view.reachable().any(|(_, report)| report.founders.contains(&self.state.election.origin()));
-        !is_founder && view.sources().next().is_some()
-    }
-
-    /// Returns true if a Redis has keys from before the log, and other replicas have begun the shard without them.
-    pub fn has_late_keys(&self, view: &View) -> bool {
-        let has_unknown_keys = self.state.identity.has_own_keys() && self.state.phase.survey().marker.is_none();
-        has_unknown_keys
-            && self.state.phase.survey().keys > 0
-            && self.state.phase.is_without_source()
-            && !view.settings.has_memcached()
-            && self.is_late(view)
     }
 
     fn compare_with_sources(&mut self, best_since: Moment, cx: &mut Context) {
@@ -127,7 +110,9 @@ impl Replica {
         self.state.phase.go_on_seeking(false, cx);
         if cx.members.is_owner(cx.id) && !expects_direct_flushes(cx) {
             self.state.identity.keep_plain_keys(self.state.may_have_plain_keys(cx));
-            let has_deleted_keys = unlogged.is_none() && self.has_far_more_keys_than(source, cx);
+            let has_deleted_keys = unlogged.is_none()
+                && self.state.phase.claim().is_some()
+                && self.audit.has_far_more_keys_than(source, cx);
             self.begin_rebuild(source, applied, unlogged, cx);
             if has_deleted_keys && self.state.phase.is_rebuilding() {
                 report_repeated_flush(cx);
@@ -152,23 +137,13 @@ impl Replica {
         }
     }
 
-    /// Returns true if a rebuild from this source deletes most keys of a datastore that was complete once.
-    fn has_far_more_keys_than(&self, source: NodeId, view: &View) -> bool {
-        // The reports of the oldest version have no clock and no counts.
-        let Some(report) = view.peers.last_report(source).filter(|one| one.history.clock.is_some()) else {
-            return false;
-        };
-        let own = self.audit.counts().total();
-        self.state.phase.claim().is_some() && own >= MISSING_MIN && report.history.keys.total() < own / 2
-    }
-
     /// The datastore has writes that no log has. Returns true if it must become the source now.
     fn is_due_to_prevail(&mut self, best_since: Moment, view: &View) -> bool {
         self.state.phase.go_on_seeking(true, view);
         // A replica that has just returned may have the entries as proposals, which its election commits.
         self.state.is_furthest_ahead(view)
             && self.state.phase.go_on_as_best(best_since, view) >= view.extended(SUPPLY_TIME)
-            && !self.is_busy()
+            && !self.session.is_busy()
     }
 
     fn set_aside(&mut self, history: Vector, view: &View) {
@@ -226,7 +201,7 @@ impl Replica {
         };
         let Some(wait) = wait else { return };
         // While the connection closes, the survey may still have a marker that the datastore has lost.
-        if cx.out.closes_datastore || self.state.phase.go_on_as_best(best_since, cx) < wait || self.is_busy() {
+        if cx.out.closes_datastore || self.state.phase.go_on_as_best(best_since, cx) < wait || self.session.is_busy() {
             return;
         }
         let has_history = self.state.phase.survey().marker.is_some()
@@ -322,13 +297,6 @@ impl Replica {
         let winner = self.rivals.winner(|| self.report(view), view)?;
         let is_current = !self.state.phase.is_whole() || self.state.applied == *self.state.log.logged();
         (self.session.is_idle() && is_current && !self.state.phase.is_deleting()).then(|| winner.floor.clone())
-    }
-
-    /// Returns the replicas of another side, if this replica is set aside or no side has prevailed yet.
-    pub fn diverged_from(&self, view: &View) -> Vec<NodeId> {
-        let is_set_aside = matches!(self.state.phase.stage(), Stage::SetAside(_));
-        let sources = view.sources().filter(|_| is_set_aside).map(|(member, _)| member.id);
-        sources.chain(self.rivals.lasting(view).map(|(id, _)| id)).collect()
     }
 
     /// An operator wants this replica's keys to stay, and those of diverged replicas replaced. Returns false if there are none.

@@ -3,8 +3,6 @@
 //! The writer first divides the shard into the parts of that time. Each part takes the marker of its ancestor for one of its own
 //! log, and a rewind applies the ancestor's files. At their end the position jumps to the start of the next log.
 
-use dynomite_ring::TokenSet;
-
 use crate::context::Context;
 use crate::model::marker::Marker;
 use crate::model::position::NodeId;
@@ -26,28 +24,10 @@ impl Replica {
         all
     }
 
-    /// Returns the found marker if it belongs to this log or an ancestor. An empty datastore may be from before its first save.
-    fn related_marker(&self, found: Option<Marker>, is_empty: bool) -> Option<Marker> {
-        let archive = &self.state.log.archive;
-        let is_related = |marker: &Marker| {
-            marker.is_whole && (self.state.identity.has_written(marker) || archive.ancestors.have_written(marker))
-        };
-        match found {
-            None if is_empty && archive.may_restart_from_save() => archive.ancestors.first_marker(),
-            found => found.filter(is_related),
-        }
-    }
-
-    /// Returns the tokens by which the shard must be divided before a datastore with this marker can get the ancestors' entries.
-    pub fn ancestor_to_divide_by(&self, marker: Option<&[u8]>, has_markers: bool, view: &View) -> Option<TokenSet> {
-        let marker = self.related_marker(marker.and_then(Marker::decode), !has_markers)?;
-        self.state.log.archive.ancestors.cutting(&view.tokens, &marker.applied)
-    }
-
     /// Returns the datastore's marker. One from which the ancestors lead to this log becomes a marker of this log.
     pub fn translate_marker(&mut self, is_empty: bool, cx: &mut Context) -> Option<Marker> {
         let found = self.markers.last().cloned();
-        let Some(mut marker) = self.related_marker(found.clone(), is_empty) else { return found };
+        let Some(mut marker) = self.state.related_marker(found.clone(), is_empty) else { return found };
         // The new log has not seen a sealed marker yet, or has lost that record. So it goes on as after an aborted merge.
         if let Some(end) = self.state.log.archive.ancestors.last_marker(&cx.tokens)
             && self.state.may_continue_from(&end)

@@ -10,7 +10,8 @@ use std::time::Duration;
 use dynomite_base::Moment;
 
 use crate::model::history::{self, Span};
-use crate::model::position::NodeId;
+use crate::model::position::{GENERATION, NodeId, Vector};
+use crate::state::phase::{Phase, Stage};
 use crate::transport::message::{Content, Fitness, ReplicaReport, Report};
 use crate::transport::view::View;
 
@@ -90,5 +91,22 @@ impl Rivals {
                     > this_side
         };
         rivals.clone().map(|(_, report)| report).find(prevails)
+    }
+
+    /// Returns the replicas of another side, if this replica is set aside or no side has prevailed yet.
+    pub fn diverged_from(&self, phase: &Phase, view: &View) -> Vec<NodeId> {
+        let is_set_aside = matches!(phase.stage(), Stage::SetAside(_));
+        let sources = view.sources().filter(|_| is_set_aside).map(|(member, _)| member.id);
+        sources.chain(self.lasting(view).map(|(id, _)| id)).collect()
+    }
+
+    /// Returns the numbers of entries that only this side has, and that only the other side has.
+    pub fn diverged_entries(&self, phase: &Phase, logged: &Vector, view: &View) -> [u64; 2] {
+        let (own, theirs) = match (phase.stage(), self.lasting(view).next()) {
+            (Stage::SetAside(history), _) => (history, logged),
+            (_, Some((_, rival))) => (logged, &rival.logged),
+            (_, None) => return [0, 0],
+        };
+        [(own, theirs), (theirs, own)].map(|(one, other)| one.filtered(|origin, _| origin != GENERATION).beyond(other))
     }
 }

@@ -41,7 +41,7 @@ impl Shard {
         let _span = self.span();
         self.wakes_at = Moment(0);
         let replica = self.replica.as_mut()?;
-        self.is_steady &= replica.has_routine_batch();
+        self.is_steady &= replica.session().has_routine_batch();
         Some(replica.on_datastore(inbox, &mut self.cx))
     }
 
