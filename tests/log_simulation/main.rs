@@ -68,6 +68,8 @@ mod pace;
 mod planned;
 mod progress;
 #[cfg(test)]
+mod random_lives;
+#[cfg(test)]
 mod readiness;
 #[cfg(test)]
 mod reads;

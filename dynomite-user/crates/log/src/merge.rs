@@ -213,6 +213,8 @@ pub struct Merged {
     pub is_over: bool,
     /// The key has expired here too early.
     pub lacks: bool,
+    /// The deadline up to which the origin has kept the key alive, if it has expired here before.
+    pub missed_extension: Option<u64>,
     /// The effect is skipped, but has begun a life without a deadline at its origin. So the key needs a probe all the same.
     pub is_skipped_creation: bool,
     pub need: Option<Need>,
@@ -344,7 +346,8 @@ impl History {
         if self.lives.is_over(entry, &effect, now) || self.precedes_expiry(updates, stamp, &effect, now) {
             return Merged { differs: true, is_over: true, ..merged };
         }
-        merged.lacks = self.lives.has_missed(&effect, now);
+        merged.missed_extension = self.lives.missed_extension(entry, &effect, has_expired, now);
+        merged.lacks = merged.missed_extension.is_some() || self.lives.has_missed(&effect, now);
         if let Some(deadline) = self.lives.stale_deadline(entry, &effect, now) {
             if updates.lacks_later {
                 return Merged { need: Some(Need::Removal), ..merged };

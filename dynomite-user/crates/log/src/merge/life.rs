@@ -4,6 +4,8 @@
 //! Each datastore expires keys by itself, so a replica cannot know whether a key still exists when its batch runs. So the
 //! datastore gets the update together with its `Ending`, and a key that the update has just created ends at once.
 
+use std::collections::BTreeMap;
+
 use super::reduced::Written;
 use crate::base::coverage::Branch;
 use crate::base::rules::Rule;
@@ -69,6 +71,8 @@ pub struct Lives {
     created: Stamp,
     /// When a deadline was first changed, in milliseconds.
     extended_at: Option<u64>,
+    /// The deadline after each change. A key that was deleted or overwritten without one counts as ended.
+    deadlines: BTreeMap<Stamp, u64>,
 }
 
 /// Returns the deadline that an effect has found.
@@ -104,6 +108,7 @@ impl Lives {
             beginning: written.created().map(|created| change(created, None)),
             created: written.created().unwrap_or_default(),
             extended_at: None,
+            deadlines: deadline.map(|deadline| (changed, deadline)).into_iter().collect(),
         }
     }
 
@@ -113,6 +118,7 @@ impl Lives {
         self.beginning = later(self.beginning, other.beginning);
         self.created = self.created.max(other.created);
         self.extended_at = self.extended_at.into_iter().chain(other.extended_at).min();
+        self.deadlines.extend(other.deadlines.range(..self.created).next_back());
     }
 
     pub fn add(&mut self, entry: &Entry, effect: &Effect) {
@@ -129,6 +135,11 @@ impl Lives {
         }
         if effect.head.kind == Kind::Deadline && found(effect).is_some() {
             self.extended_at = self.extended_at.into_iter().chain([stamp.millis()]).min();
+        }
+        if let Some(deadline) = effect.extension().or(deadline) {
+            self.deadlines.insert(stamp, deadline);
+        } else if effect.overwrites() && !self.deadlines.is_empty() {
+            self.deadlines.insert(stamp, 0);
         }
         if effect.changes_deadline() && is_later(self.last) {
             self.last = Some(change);
@@ -182,6 +193,12 @@ impl Lives {
         deadline <= self.created.millis().min(now)
     }
 
+    /// Returns true if the last creation has come within a running deadline. Its origin had missed that deadline, or had
+    /// removed the last element.
+    fn is_created_within_life(&self) -> bool {
+        self.deadlines.range(..self.created).next_back().is_some_and(|(_, deadline)| *deadline > self.created.millis())
+    }
+
     /// Returns true if an update must be left out, because it would change the key's next life.
     pub fn is_over(&self, entry: &Entry, effect: &Effect, now: u64) -> bool {
         let own = || (self.created > entry.stamp()).then(|| set_behind(entry, effect)).flatten();
@@ -189,7 +206,8 @@ impl Lives {
         let precedes =
             |last: &Change| Some(entry.millis()) < last.deadline || (entry.stamp()..self.created).contains(&last.stamp);
         let later = self.unseen(entry).filter(precedes).and_then(|last| last.deadline).filter(|_| Rule::Life.holds());
-        let is_extended = |deadline: u64| self.extended_at.is_some_and(|at| at <= deadline);
+        let is_extended =
+            |deadline: u64| self.extended_at.is_some_and(|at| at <= deadline) && self.is_created_within_life();
         let has_ended = |deadline: u64| self.is_reborn(deadline, now);
         Branch::UpdateAheadOfDeadline
             .record_if(|| later.is_some_and(|deadline| deadline <= entry.millis() && has_ended(deadline)));
@@ -232,5 +250,16 @@ impl Lives {
     pub fn has_missed(&self, effect: &Effect, now: u64) -> bool {
         let mut deadlines = found(effect).into_iter().chain(effect.head.deadline.filter(|_| Rule::Life.holds()));
         effect.head.kind == Kind::Deadline && deadlines.any(|deadline| self.is_reborn(deadline, now))
+    }
+
+    /// Returns the deadline that an effect sets, if it prolongs a life of which this replica has lost a part. That life then
+    /// began before the present one, or overlaps one that has expired here. Its origin has the better value while it lasts.
+    pub fn missed_extension(&self, entry: &Entry, effect: &Effect, has_expired: bool, now: u64) -> Option<u64> {
+        let deadline = effect.extension().filter(|_| has_expired && Rule::Life.holds())?;
+        let is_older =
+            entry.stamp() < self.created && self.created.millis() < deadline && !self.is_created_within_life();
+        let ended = self.unseen(entry).and_then(|last| last.deadline).filter(|ended| *ended <= now);
+        let overlaps = ended.is_some_and(|ended| (entry.millis()..deadline).contains(&ended));
+        (is_older || overlaps).then_some(deadline)
     }
 }

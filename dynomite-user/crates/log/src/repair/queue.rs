@@ -344,6 +344,13 @@ impl Queue {
         self.record(key, records);
     }
 
+    /// Another replica has found no key at this time, so it has no value from an extension that had ended by then.
+    pub fn on_next_life(&mut self, key: &[u8], millis: u64, records: &mut Frame) {
+        if self.keys.get_mut(key).and_then(|repair| repair.extended_to.take_if(|end| *end <= millis)).is_some() {
+            self.record(key, records);
+        }
+    }
+
     /// An overwrite ends a refusal or the search for an evicted value, and no earlier extension counts.
     #[inline]
     pub fn on_overwrite(&mut self, key: &[u8], records: &mut Frame) {

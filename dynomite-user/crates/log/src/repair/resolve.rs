@@ -24,12 +24,12 @@ pub struct Local {
     pub is_cache: bool,
 }
 
-/// The key may have expired here before an extension arrived.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The key may have expired at a replica before an extension arrived. The later variant is the worse one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Extension {
-    Running,
     /// The new deadline has passed, too.
     Ended,
+    Running,
 }
 
 /// Why a datastore that is being rebuilt may have a value that its source has never seen.
@@ -46,8 +46,7 @@ pub enum Uniqueness {
 pub struct Remote {
     pub trouble: Option<Trouble>,
     pub presence: Presence,
-    /// The key may have expired there before an extension arrived.
-    pub has_late_extension: bool,
+    pub extension: Option<Extension>,
     /// The sender may have skipped an overwrite or a deletion that the local value has.
     pub may_lack_overwrite: bool,
     /// `None`: the value lacks entries that this log has dropped, so its stamp cannot be compared.
@@ -164,7 +163,7 @@ fn resolve_offer(local: &Local, remote: Remote) -> Resolution {
     };
     // A value that has got an extension in time is better than one that has expired before it. So is any value that ends
     // by itself, if this replica has none and no deletion explains that.
-    let is_in_time = local.extension.is_some() && !remote.has_late_extension;
+    let is_in_time = remote.extension < local.extension;
     let has_survived = match remote.presence {
         Presence::Missing(_) => false,
         Presence::Expiring => is_in_time || local.facts.contains(Facts::MISSING) && !remote.may_lack_overwrite,
@@ -188,7 +187,7 @@ fn resolve_copy(local: &Local, remote: Remote) -> Resolution {
         Resolution::Agree
     } else if local.uniqueness == Some(Uniqueness::Unlogged) {
         Resolution::ReadValue
-    } else if local.causes.trouble() == Some(Trouble::Tainted) && remote.has_late_extension && !is_examined {
+    } else if local.causes.trouble() == Some(Trouble::Tainted) && remote.extension.is_some() && !is_examined {
         // This datastore may be the only one that has got the extension in time.
         Resolution::ReadDeadline
     } else if is_missing && local.uniqueness == Some(Uniqueness::BeforeLog) && !local.causes.are_recorded() {

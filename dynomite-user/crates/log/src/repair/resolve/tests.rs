@@ -15,6 +15,8 @@ const PRESENCES: [Presence; 6] = [
     Presence::Missing(Absence::MaybeFlushed),
 ];
 
+const EXTENSIONS: [Option<Extension>; 3] = [None, Some(Extension::Running), Some(Extension::Ended)];
+
 /// Returns each item with each of the values.
 fn vary<T: Copy, V: Copy>(items: Vec<T>, values: &[V], with: impl Fn(T, V) -> T) -> Vec<T> {
     items.iter().flat_map(|item| values.iter().map(|value| with(*item, *value))).collect()
@@ -36,7 +38,7 @@ fn senders() -> Vec<Local> {
     let stalenesses = [None, Some(Prevails), Some(Behind), Some(Ahead), Some(Awaited), Some(Decided)];
     let all = vary(all, &stalenesses, |one, staleness| Local { staleness, ..one });
     let all = vary(all, &[0, 1, 2], |one, ends_with| Local { ends_with, ..one });
-    vary(all, &[None, Some(Extension::Running), Some(Extension::Ended)], |one, extension| Local { extension, ..one })
+    vary(all, &EXTENSIONS, |one, extension| Local { extension, ..one })
 }
 
 fn locals() -> Vec<Local> {
@@ -52,14 +54,14 @@ fn remotes() -> Vec<Remote> {
     let first = Remote {
         trouble: None,
         presence: Presence::Lasting,
-        has_late_extension: false,
+        extension: None,
         may_lack_overwrite: false,
         ends_with: None,
     };
     let troubles = [None, Some(Differs), Some(Unchecked), Some(Lacks), Some(Tainted)];
     let all = vary(vec![first], &troubles, |one, trouble| Remote { trouble, ..one });
     let all = vary(all, &PRESENCES[..4], |one, presence| Remote { presence, ..one });
-    let all = vary(all, &[false, true], |one, has_late_extension| Remote { has_late_extension, ..one });
+    let all = vary(all, &EXTENSIONS, |one, extension| Remote { extension, ..one });
     let all = vary(all, &[false, true], |one, may_lack_overwrite| Remote { may_lack_overwrite, ..one });
     vary(all, &[None, Some(0), Some(2)], |one, ends_with| Remote { ends_with, ..one })
 }
@@ -81,7 +83,7 @@ fn two_replicas_never_both_give_way() {
     let offer = |(local, presence): &(Local, Presence)| Remote {
         trouble: local.causes.trouble(),
         presence: *presence,
-        has_late_extension: local.extension.is_some(),
+        extension: local.extension,
         may_lack_overwrite: false,
         ends_with: Some(local.ends_with),
     };

@@ -59,6 +59,8 @@ pub enum Step {
     /// The step takes its replies itself.
     Examined(Examination),
     Raise(Bytes, Cause),
+    /// The key has expired here before an extension to this deadline has arrived.
+    MissedExtension(Bytes, u64),
     /// The origin of the last effect, whose clock is ahead, has found no key behind these entries.
     Begun(Bytes, Vector),
     RaiseElement(Bytes, Element),
@@ -76,7 +78,7 @@ impl Step {
     pub fn replies(&self) -> usize {
         match self {
             Step::Raise(..) | Step::RaiseElement(..) | Step::Begun(..) | Step::Flushed(_) => 0,
-            Step::Inserted(_) | Step::Popped(_) => 0,
+            Step::Inserted(_) | Step::Popped(_) | Step::MissedExtension(..) => 0,
             Step::Examined(Examination::Value(_)) => 2,
             _ => 1,
         }
@@ -119,12 +121,17 @@ impl Applier<'_> {
         if is_lost && self.state.identity.may_have_newer(key) && Rule::Remnant.holds() {
             self.repair.queue.learn(key, Facts::EXAMINED, true);
         }
+        if there == ABSENT {
+            self.repair.queue.on_next_life(key, setting.millis, &mut cx.out.records);
+        }
         if let Some(deadline) = extension {
             let is_alive = here == there && self.state.phase.is_whole() || here == FAR;
             if is_alive {
                 self.repair.losses.on_extended(key, deadline);
             }
-            let is_late = !is_alive && may_have_expired(there, cx.wall_micros / 1000);
+            // A concurrent change explains another deadline. The merge knows whether the key has expired in between.
+            let is_explained = setting.is_concurrent && here != ABSENT && self.state.phase.is_whole();
+            let is_late = !is_alive && !is_explained && may_have_expired(there, cx.wall_micros / 1000);
             self.repair.queue.on_extension(key, deadline, is_late, &mut cx.out.records);
         }
     }
@@ -207,6 +214,9 @@ impl Replica {
                     cx,
                 ),
                 Step::Raise(key, cause) => self.repair.queue.suspect(key, *cause, cx),
+                Step::MissedExtension(key, deadline) => {
+                    self.repair.queue.on_extension(key, *deadline, true, &mut cx.out.records);
+                }
                 Step::RaiseElement(key, element) => self.repair.queue.suspect_element(key, element, cx),
                 Step::ElementRestored(key, _) if is_error => self.repair.queue.suspect(key, Cause::Conflict, cx),
                 Step::ElementRestored(key, element) => {
