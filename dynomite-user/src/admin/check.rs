@@ -279,7 +279,7 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
         }
         if log.full {
             let action = "bring back any missing replica; if none is missing, lower the load or raise log_bytes_max";
-            found.problem(address, "its log is full, so writes fail", action);
+            found.problem(address, "its log is full, so writes wait, and fail after their timeout", action);
         } else if is_awaited_only_by_copies(member, reports) && log.overflowed {
             // The replicas are back, and their progress has its own lines.
         } else if log.overflowed {
@@ -326,7 +326,7 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
     let plain =
         logs().filter(|(_, log)| !log.enabled && !matches!(log.state_code, LogCode::CannotJoin | LogCode::Undecided));
     if let Some((_, log)) = plain.min_by_key(|(_, log)| log.state_code == LogCode::Offered) {
-        found.warning("cluster", format!("writes can be lost without the log ({})", log.state), "see docs/log.md");
+        found.warning("cluster", format!("writes can be lost without the log ({})", log.state), "see docs/plain.md");
     }
 }
 

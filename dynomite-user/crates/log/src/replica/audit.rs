@@ -414,7 +414,8 @@ impl Audit {
             return false;
         };
         let own = self.counts().total();
-        own >= MISSING_MIN && report.history.keys.total() < own / 2
+        // A source that has not reached its datastore since its start reports no keys.
+        view.peers.follows_log(source, view.now) && own >= MISSING_MIN && report.history.keys.total() < own / 2
     }
 }
 
