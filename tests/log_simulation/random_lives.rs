@@ -1,115 +1,132 @@
 //! Random schedules of writes and expiries on both sides of a partition. The size of the log must not change their result.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dynomite_tests::resp::words;
 
 use crate::histories::QUORUM;
-use crate::outages::{LARGE_DISK, counts, cut, lost, start};
+use crate::outages::{LARGE_DISK, counts, lost, start};
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
 const KEYS: usize = 150;
-/// The partition begins after round 0. The writes of the last round have a long time to live.
-const ROUNDS: usize = 9;
-const ROUND_MILLIS: u64 = 500;
-/// A key expires if its side skips two rounds.
-const LIFE_MILLIS: u64 = 1300;
+/// The two sides write in turn. The partition begins after the first write, and the last write of each side lasts.
+const STEPS: u64 = 18;
+const STEP_MILLIS: u64 = 250;
+const LASTING_MILLIS: u64 = 900_000;
 
-/// The fields of a key. Each write has its own one, such as `b3` for the second side in round 3.
-type Fields = BTreeSet<String>;
+/// The steps in which a key is written, each with its time to live. Each write sets a field that is named after its step.
+type Schedule = BTreeMap<u64, u64>;
+type Fields = BTreeSet<u64>;
 
-fn schedules(seed: u64) -> Vec<Fields> {
+/// The datacenters, and the number of nodes on each side. Two datacenters use quorums.
+#[derive(Clone, Copy, Debug)]
+struct Shape(&'static [usize], usize);
+
+fn schedules(seed: u64, lives: &[u64]) -> Vec<Schedule> {
     let mut random = fastrand::Rng::with_seed(seed);
-    let all = || (1..ROUNDS).flat_map(|round| [format!("a{round}"), format!("b{round}")]);
-    (0..KEYS).map(|_| all().filter(|_| random.u8(..100) < 55).chain(["a0".to_owned()]).collect()).collect()
-}
-
-fn fields(world: &mut World, at: usize) -> Vec<Fields> {
-    let millis = world.wall_millis(at);
-    let read = |key| world.nodes[at].datastore.ask(&[b"HKEYS", format!("k{key}").as_bytes()], millis);
-    (0..KEYS).map(read).map(Fields::from_iter).collect()
-}
-
-/// Returns the fields that either side serves at the end of the partition, and those that all replicas have after it.
-/// The sides in `reducing` write more than their memory holds.
-fn play(schedules: &[Fields], racks: usize, reducing: &[usize]) -> (Vec<Fields>, Vec<Fields>) {
-    let mut world = start(&[racks, racks], LARGE_DISK);
-    let nodes = [0, racks];
-    for at in nodes {
-        ask(&mut world, at, at, QUORUM);
-    }
-    for round in 0..ROUNDS {
-        let life = if round + 1 < ROUNDS { LIFE_MILLIS } else { 900_000 };
-        for (side, at) in ["a", "b"].into_iter().zip(nodes) {
-            let field = format!("{side}{round}");
-            for key in (0..KEYS).filter(|key| schedules[*key].contains(&field)) {
-                let lines = [format!("HSET k{key} {field} 1"), format!("PEXPIRE k{key} {life}")];
-                world.send(at, at, &lines.map(|line| words(&line)).concat());
+    let mut schedules = vec![Schedule::new(); KEYS];
+    for schedule in &mut schedules {
+        for step in [0].into_iter().chain(2..STEPS) {
+            if step == 0 || random.u8(..100) < 55 {
+                schedule
+                    .insert(step, if step + 2 < STEPS { lives[random.usize(..lives.len())] } else { LASTING_MILLIS });
             }
-            world.run(ROUND_MILLIS / 2);
-            assert!(!replies(&mut world, at).contains('-'));
-        }
-        if round == 0 {
-            world.cuts.extend(
-                (0..racks).flat_map(|one| (racks..2 * racks).flat_map(move |other| [(one, other), (other, one)])),
-            );
         }
     }
-    // The result of a key that expires during the catch-up would depend on the speed of that catch-up.
-    cut(&mut world, racks);
+    schedules
+}
+
+/// Returns the fields that one Redis keeps after these writes.
+fn of_one_redis(writes: impl Iterator<Item = (u64, u64)>) -> Fields {
+    let (mut kept, mut deadline) = (Fields::new(), 0);
+    for (step, life) in writes {
+        if step * STEP_MILLIS > deadline {
+            kept.clear();
+        }
+        kept.insert(step);
+        deadline = step * STEP_MILLIS + life;
+    }
+    if deadline >= LASTING_MILLIS { kept } else { Fields::new() }
+}
+
+/// Returns the fields that all replicas have after the partition, which ends `rest_millis` after the last write.
+/// The sides in `reducing` write more than their memory holds.
+fn play(schedules: &[Schedule], Shape(racks, side): Shape, reducing: &[usize], rest_millis: u64) -> Vec<Fields> {
+    let mut world = start(racks, LARGE_DISK);
+    let nodes = [0, side];
+    if racks.len() > 1 {
+        assert_eq!(nodes.map(|at| ask(&mut world, at, at, QUORUM)), ["+OK\r\n"; 2]);
+    }
+    for (step, at) in (0..STEPS).zip(nodes.into_iter().cycle()) {
+        for (key, schedule) in schedules.iter().enumerate() {
+            let Some(life) = schedule.get(&step) else { continue };
+            let lines = [format!("HSET k{key} {step} 1"), format!("PEXPIRE k{key} {life}")];
+            world.send(at, at, &lines.map(|line| words(&line)).concat());
+        }
+        world.run(STEP_MILLIS);
+        assert!(!replies(&mut world, at).contains('-'));
+        if step == 1 {
+            world
+                .cuts
+                .extend((0..side).flat_map(|one| (side..2 * side).flat_map(move |other| [(one, other), (other, one)])));
+        }
+    }
+    world.run(rest_millis);
     for at in reducing.iter().map(|side| nodes[*side]) {
-        for _ in 0..6 {
-            assert_eq!(ask(&mut world, at, at, &format!("SET other{at} {}", "x".repeat(60_000))), "+OK\r\n");
-        }
-        assert!(counts(&world, at).entries_overflowed > 0);
+        overflow(&mut world, at);
     }
-    let [one, other] = nodes.map(|at| fields(&mut world, at));
     world.cuts.clear();
     keys(&mut world);
     assert_eq!(lost(&world), 0);
-    (one.iter().zip(&other).map(|(one, other)| one | other).collect(), fields(&mut world, 0))
+    let millis = world.wall_millis(0);
+    let read = |key| world.nodes[0].datastore.ask(&[b"HKEYS", format!("k{key}").as_bytes()], millis);
+    (0..KEYS).map(read).map(|names| names.iter().map(|name| name.parse().unwrap()).collect()).collect()
 }
 
-/// Returns the fields that one Redis would keep.
-fn of_one_redis(schedule: &Fields) -> Fields {
-    let (mut kept, mut deadline) = (Fields::new(), 0);
-    for (step, field) in (0..).zip((0..ROUNDS).flat_map(|round| [format!("a{round}"), format!("b{round}")])) {
-        let now = step * ROUND_MILLIS / 2;
-        if schedule.contains(&field) {
-            if now > deadline {
-                kept.clear();
-            }
-            deadline = if step / 2 + 1 < ROUNDS as u64 { now + LIFE_MILLIS } else { u64::MAX };
-            kept.insert(field);
-        }
-    }
-    if deadline == u64::MAX { kept } else { Fields::new() }
+fn overflow(world: &mut World, at: usize) {
+    world.send(at, at, &words(&format!("SET other{at} {}", "x".repeat(60_000))).repeat(6));
+    world.run(300);
+    assert_eq!(replies(world, at), "+OK\r\n".repeat(6));
+    assert!(counts(world, at).entries_overflowed > 0);
 }
 
-#[test]
-fn a_merge_keeps_the_served_fields_and_the_same_others_whatever_the_log_has_in_memory() {
-    let mut failures = Vec::new();
-    let show = |fields: &Fields| fields.iter().cloned().collect::<Vec<_>>().join(" ");
-    for (seed, racks) in [(1, 1), (2, 1), (3, 3)] {
-        let schedules = schedules(seed);
-        let (_, in_memory) = play(&schedules, racks, &[]);
-        for reducing in [&[][..], &[0], &[1], &[0, 1]] {
-            let (served, merged) = play(&schedules, racks, reducing);
-            for key in 0..KEYS {
-                let fault = match &merged[key] {
-                    merged if !merged.is_superset(&served[key]) => "LOSES",
-                    merged if !merged.is_subset(&of_one_redis(&schedules[key])) => "REVIVES",
-                    merged if *merged != in_memory[key] => "DIFFERS",
-                    _ => continue,
-                };
-                let [all, served, merged, large] =
-                    [&schedules, &served, &merged, &in_memory].map(|one| show(&one[key]));
-                failures.push(format!(
-                    "{fault} seed {seed} {reducing:?} k{key}: [{all}] served [{served}] merged [{merged}] in memory [{large}]"
+/// Returns the keys with a wrong result. If all writes have one time to live, no write shortens the life of another one.
+fn wrong_keys(seed: u64, shape: Shape, lives: &[u64]) -> Vec<String> {
+    let schedules = schedules(seed, lives);
+    let in_memory = play(&schedules, shape, &[], 2500);
+    let mut wrong = Vec::new();
+    for (reducing, rest_millis) in [(&[][..], 0), (&[0, 1], 0), (&[0], 2500), (&[1], 2500), (&[0, 1], 2500)] {
+        let merged = play(&schedules, shape, reducing, rest_millis);
+        for ((schedule, merged), in_memory) in schedules.iter().zip(&merged).zip(&in_memory) {
+            let writes = || schedule.iter().map(|(step, life)| (*step, *life));
+            let [one, other] =
+                [0, 1].map(|side| of_one_redis(writes().filter(|(step, _)| *step == 0 || step % 2 == side)));
+            let right = of_one_redis(writes());
+            let served = &(&one | &other) & &right;
+            // The result of a key that expires during the catch-up depends on the speed of that catch-up.
+            let differs = rest_millis > 0 && merged & &right != in_memory & &right;
+            if differs
+                || !served.is_subset(merged)
+                || !served.is_subset(in_memory)
+                || lives.len() == 1 && !merged.is_subset(&right)
+            {
+                wrong.push(format!(
+                    "{shape:?}, {reducing:?} reduce after {rest_millis} ms: {schedule:?} leaves {merged:?}, and {in_memory:?} in memory"
                 ));
             }
         }
     }
-    assert!(failures.is_empty(), "{} keys:\n{}", failures.len(), failures.join("\n"));
+    wrong
+}
+
+#[test]
+fn a_merge_keeps_the_served_fields_and_the_same_others_whatever_the_log_has_in_memory() {
+    let mut wrong = Vec::new();
+    for (seed, shape) in (1..).zip([Shape(&[1, 1], 1), Shape(&[3, 3], 3), Shape(&[2], 1), Shape(&[4], 2)]) {
+        for lives in [&[1300][..], &[600, 1300, 2100]] {
+            wrong.extend(wrong_keys(seed, shape, lives));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }

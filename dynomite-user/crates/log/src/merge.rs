@@ -22,7 +22,7 @@ use crate::model::effect::{ABSENT, Effect, FUNCTIONS, Kind};
 use crate::model::entry::Entry;
 use crate::model::position::{Origin, Stamp};
 
-pub use life::Ending;
+pub use life::{Ending, Extension};
 pub use window::Window;
 
 /// The applied effects on one key.
@@ -161,12 +161,14 @@ pub enum Need {
     Elements,
     /// The effect removes expired or trimmed data. It is left out, which loses no write.
     Removal,
+    /// A later deadline may have ended the life of the update. Without the later deadlines the update is executed.
+    Deadlines,
 }
 
 impl Need {
     /// Returns true if only another replica can have the key's right value.
     pub fn is_for_copy(self) -> bool {
-        self != Need::Removal
+        matches!(self, Need::Key | Need::Elements)
     }
 }
 
@@ -213,8 +215,8 @@ pub struct Merged {
     pub is_over: bool,
     /// The key has expired here too early.
     pub lacks: bool,
-    /// The deadline up to which the origin has kept the key alive, if it has expired here before.
-    pub missed_extension: Option<u64>,
+    /// The deadline up to which the origin keeps the key alive, if the key has expired here.
+    pub extension: Option<Extension>,
     /// The effect is skipped, but has begun a life without a deadline at its origin. So the key needs a probe all the same.
     pub is_skipped_creation: bool,
     pub need: Option<Need>,
@@ -346,8 +348,10 @@ impl History {
         if self.lives.is_over(entry, &effect, now) || self.precedes_expiry(updates, stamp, &effect, now) {
             return Merged { differs: true, is_over: true, ..merged };
         }
-        merged.missed_extension = self.lives.missed_extension(entry, &effect, has_expired, now);
-        merged.lacks = merged.missed_extension.is_some() || self.lives.has_missed(&effect, now);
+        if has_expired {
+            merged.extension = self.lives.extension(entry, &effect, now);
+        }
+        merged.lacks = merged.extension.is_some_and(|one| one.is_missed) || self.lives.has_missed(&effect, now);
         if let Some(deadline) = self.lives.stale_deadline(entry, &effect, now) {
             if updates.lacks_later {
                 return Merged { need: Some(Need::Removal), ..merged };

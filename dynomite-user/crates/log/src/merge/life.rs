@@ -45,6 +45,15 @@ impl Ending {
     }
 }
 
+/// The deadline of a key at another replica, after a change that is concurrent with an expiry here.
+#[derive(Clone, Copy, Debug)]
+pub struct Extension {
+    pub deadline: u64,
+    /// This replica has lost a part of that life: it began before the present one, or overlaps one that has expired here. The
+    /// other replica then has the better value, until its life ends. Otherwise the change only moves that end.
+    pub is_missed: bool,
+}
+
 /// An effect that has created or deleted the key or changed its deadline, and its entry.
 #[derive(Clone, Copy)]
 struct Change {
@@ -252,14 +261,14 @@ impl Lives {
         effect.head.kind == Kind::Deadline && deadlines.any(|deadline| self.is_reborn(deadline, now))
     }
 
-    /// Returns the deadline that an effect sets, if it prolongs a life of which this replica has lost a part. That life then
-    /// began before the present one, or overlaps one that has expired here. Its origin has the better value while it lasts.
-    pub fn missed_extension(&self, entry: &Entry, effect: &Effect, has_expired: bool, now: u64) -> Option<u64> {
-        let deadline = effect.extension().filter(|_| has_expired && Rule::Life.holds())?;
+    /// Returns what a change of the deadline says about its origin's life, if the key has expired or was created again here.
+    pub fn extension(&self, entry: &Entry, effect: &Effect, now: u64) -> Option<Extension> {
+        let deadline = effect.extension().filter(|_| Rule::Life.holds())?;
         let is_older =
             entry.stamp() < self.created && self.created.millis() < deadline && !self.is_created_within_life();
         let ended = self.unseen(entry).and_then(|last| last.deadline).filter(|ended| *ended <= now);
         let overlaps = ended.is_some_and(|ended| (entry.millis()..deadline).contains(&ended));
-        (is_older || overlaps).then_some(deadline)
+        (self.created != Stamp::default() || overlaps)
+            .then_some(Extension { deadline, is_missed: is_older || overlaps })
     }
 }

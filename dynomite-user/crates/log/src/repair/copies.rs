@@ -58,15 +58,11 @@ pub(super) fn presence(dump: Dump<'_>, absence: Absence) -> Presence {
     }
 }
 
-fn extension_to(deadline: u64, view: &View) -> Extension {
-    if view.wall_micros / 1000 < deadline { Extension::Running } else { Extension::Ended }
-}
-
-fn remote(image: &Image, state: &ReplicaState, view: &View) -> Remote {
+fn remote(image: &Image, state: &ReplicaState) -> Remote {
     Remote {
         trouble: image.trouble,
         presence: presence((image.dump.as_deref(), image.deadline), Absence::elsewhere(state)),
-        extension: (image.extended_to != 0).then(|| extension_to(image.extended_to, view)),
+        extended_to: (image.extended_to != 0).then_some(image.extended_to),
         may_lack_overwrite: false,
         ends_with: Some(image.ends_with),
     }
@@ -86,7 +82,8 @@ impl Repair {
         if let Some(repair) = self.queue.get(key) {
             local.causes = repair.causes;
             local.facts = repair.facts;
-            local.extension = repair.extended_to.map(|deadline| extension_to(deadline, view));
+            let is_running = repair.misses_extension(view);
+            local.extension = repair.extended_to.map(|deadline| Extension { deadline, is_running });
         } else if let Some(staleness) = local.staleness {
             local.causes = local.causes.with(Cause::of(staleness.trouble()));
         }
@@ -139,7 +136,7 @@ impl Repair {
         for image in images {
             let may_lack_overwrite = may_have_skipped && self.has_reduced_overwrite(state, &image.key);
             let ends_with = taken.includes(state.log.floor()).then_some(image.ends_with);
-            let offer = Evidence::Offer(Remote { may_lack_overwrite, ends_with, ..remote(&image, state, view) });
+            let offer = Evidence::Offer(Remote { may_lack_overwrite, ends_with, ..remote(&image, state) });
             match self.resolve(state, &image.key, offer, view) {
                 Resolution::TakeRemote => accepted.push(image),
                 Resolution::GiveWay { loses_writes } => {
@@ -211,7 +208,7 @@ impl Repair {
                 self.queue.remove(key, Exit::Disowned, &mut cx.out.records);
                 continue;
             }
-            match self.resolve(state, key, Evidence::Copy(remote(&image, state, cx)), cx) {
+            match self.resolve(state, key, Evidence::Copy(remote(&image, state)), cx) {
                 Resolution::TakeRemote => copies.restores.push(Restore {
                     restore: Effect::restoring(key, image.dump.as_deref()),
                     deadline: image.deadline,
@@ -249,7 +246,7 @@ impl Repair {
             Examination::Value(_) => read_dump(&image.key, replies).map(|own| {
                 let is_equal = own == (image.dump.as_deref(), image.deadline);
                 Branch::EqualDirtyValue.record_if(|| is_equal && image.trouble.is_some());
-                Evidence::Value { own: presence(own, absence), remote: remote(image, state, cx), is_equal }
+                Evidence::Value { own: presence(own, absence), remote: remote(image, state), is_equal }
             }),
             Examination::Deadline(_) => integer(replies.take_one()).map(|here| Evidence::Deadline {
                 exists: here > ABSENT,

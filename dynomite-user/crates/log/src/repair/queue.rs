@@ -344,7 +344,7 @@ impl Queue {
         self.record(key, records);
     }
 
-    /// Another replica has found no key at this time, so it has no value from an extension that had ended by then.
+    /// Another replica has found no key, so it has no value from an extension that ends by this time.
     pub fn on_next_life(&mut self, key: &[u8], millis: u64, records: &mut Frame) {
         if self.keys.get_mut(key).and_then(|repair| repair.extended_to.take_if(|end| *end <= millis)).is_some() {
             self.record(key, records);

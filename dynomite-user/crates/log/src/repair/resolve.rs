@@ -24,12 +24,11 @@ pub struct Local {
     pub is_cache: bool,
 }
 
-/// The key may have expired at a replica before an extension arrived. The later variant is the worse one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Extension {
-    /// The new deadline has passed, too.
-    Ended,
-    Running,
+/// The key may have expired here before an extension arrived.
+#[derive(Clone, Copy, Debug)]
+pub struct Extension {
+    pub deadline: u64,
+    pub is_running: bool,
 }
 
 /// Why a datastore that is being rebuilt may have a value that its source has never seen.
@@ -46,7 +45,8 @@ pub enum Uniqueness {
 pub struct Remote {
     pub trouble: Option<Trouble>,
     pub presence: Presence,
-    pub extension: Option<Extension>,
+    /// The key may have expired there before an extension to this deadline arrived.
+    pub extended_to: Option<u64>,
     /// The sender may have skipped an overwrite or a deletion that the local value has.
     pub may_lack_overwrite: bool,
     /// `None`: the value lacks entries that this log has dropped, so its stamp cannot be compared.
@@ -145,7 +145,7 @@ fn resolve_offer(local: &Local, remote: Remote) -> Resolution {
     let lacks = own == Some(Trouble::Lacks);
     // The sender may have evicted a key that has got the extension, and a third replica may have kept it.
     if lacks
-        && local.extension == Some(Extension::Running)
+        && local.extension.is_some_and(|extension| extension.is_running)
         && remote.presence == Presence::Missing(Absence::MaybeEvicted)
     {
         return Resolution::AskNext;
@@ -161,9 +161,9 @@ fn resolve_offer(local: &Local, remote: Remote) -> Resolution {
         Some(ends_with) => ends_with.cmp(&local.ends_with),
         None => Ordering::Equal,
     };
-    // A value that has got an extension in time is better than one that has expired before it. So is any value that ends
-    // by itself, if this replica has none and no deletion explains that.
-    let is_in_time = remote.extension < local.extension;
+    // A value that has got an extension in time is better than one that has expired before it. If each has missed one, the
+    // life that lasts longer counts. Any value that ends by itself is better than none, unless a deletion explains that.
+    let is_in_time = remote.extended_to < local.extension.map(|extension| extension.deadline);
     let has_survived = match remote.presence {
         Presence::Missing(_) => false,
         Presence::Expiring => is_in_time || local.facts.contains(Facts::MISSING) && !remote.may_lack_overwrite,
@@ -187,7 +187,7 @@ fn resolve_copy(local: &Local, remote: Remote) -> Resolution {
         Resolution::Agree
     } else if local.uniqueness == Some(Uniqueness::Unlogged) {
         Resolution::ReadValue
-    } else if local.causes.trouble() == Some(Trouble::Tainted) && remote.extension.is_some() && !is_examined {
+    } else if local.causes.trouble() == Some(Trouble::Tainted) && remote.extended_to.is_some() && !is_examined {
         // This datastore may be the only one that has got the extension in time.
         Resolution::ReadDeadline
     } else if is_missing && local.uniqueness == Some(Uniqueness::BeforeLog) && !local.causes.are_recorded() {

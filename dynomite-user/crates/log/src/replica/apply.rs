@@ -299,11 +299,9 @@ impl Applier<'_> {
         if let Some(merged) = sequence.iter().find(|merged| merged.lacks) {
             flight.steps.push(Step::Raise(key.clone(), mismatch(merged.setting.is_remote)));
         }
-        if let Some(deadline) = sequence.iter().rev().find_map(|merged| merged.missed_extension) {
-            flight.steps.push(Step::MissedExtension(key.clone(), deadline));
-        }
         let bare = flight.batch.select_for(key);
-        for (number, Merged { effects, setting, is_skipped_creation, .. }) in sequence.iter().enumerate() {
+        for (number, Merged { effects, setting, is_skipped_creation, extension, .. }) in sequence.iter().enumerate() {
+            flight.steps.extend(extension.map(|extension| Step::Extension(key.clone(), extension)));
             if *is_skipped_creation {
                 flight.batch.push_words(&[b"PEXPIRETIME", bare]);
                 flight.steps.push(Step::Probe { key: key.clone(), there: ABSENT, setting: *setting, extension: None });

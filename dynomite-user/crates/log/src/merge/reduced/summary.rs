@@ -47,6 +47,11 @@ impl Summary<'_> {
         let is_blind = is_update && lacks_later && lacks_elements && effect.elements().next().is_some();
         // The stamps do not show every deadline, nor the order of two kinds of update.
         let may_differ = is_update && !written.commutes_with(&effect);
+        let may_precede_expiry = is_update
+            && lacks_later
+            && effect.may_create()
+            && history.deadline.is_some()
+            && written.created() > Some(entry.stamp());
         let parts = [recalled, in_memory].map(|part| part?.changes.as_deref());
         let mut merged = history.merge_with(&Updates { parts, lacks_later }, entry, effect, now);
         merged.differs |= may_differ;
@@ -55,6 +60,8 @@ impl Summary<'_> {
             merged.need = Some(Need::Key);
         } else if is_blind && !merged.is_over {
             merged.need = Some(Need::Elements);
+        } else if may_precede_expiry && !merged.is_over {
+            merged.need = merged.need.or(Some(Need::Deadlines));
         }
         if merged.needs_copy() {
             merged.effects.clear();

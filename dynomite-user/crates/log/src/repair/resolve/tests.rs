@@ -15,7 +15,8 @@ const PRESENCES: [Presence; 6] = [
     Presence::Missing(Absence::MaybeFlushed),
 ];
 
-const EXTENSIONS: [Option<Extension>; 3] = [None, Some(Extension::Running), Some(Extension::Ended)];
+const EXTENSIONS: [Option<Extension>; 3] =
+    [None, Some(Extension { deadline: 1, is_running: false }), Some(Extension { deadline: 2, is_running: true })];
 
 /// Returns each item with each of the values.
 fn vary<T: Copy, V: Copy>(items: Vec<T>, values: &[V], with: impl Fn(T, V) -> T) -> Vec<T> {
@@ -54,14 +55,14 @@ fn remotes() -> Vec<Remote> {
     let first = Remote {
         trouble: None,
         presence: Presence::Lasting,
-        extension: None,
+        extended_to: None,
         may_lack_overwrite: false,
         ends_with: None,
     };
     let troubles = [None, Some(Differs), Some(Unchecked), Some(Lacks), Some(Tainted)];
     let all = vary(vec![first], &troubles, |one, trouble| Remote { trouble, ..one });
     let all = vary(all, &PRESENCES[..4], |one, presence| Remote { presence, ..one });
-    let all = vary(all, &EXTENSIONS, |one, extension| Remote { extension, ..one });
+    let all = vary(all, &[None, Some(1), Some(2)], |one, extended_to| Remote { extended_to, ..one });
     let all = vary(all, &[false, true], |one, may_lack_overwrite| Remote { may_lack_overwrite, ..one });
     vary(all, &[None, Some(0), Some(2)], |one, ends_with| Remote { ends_with, ..one })
 }
@@ -83,7 +84,7 @@ fn two_replicas_never_both_give_way() {
     let offer = |(local, presence): &(Local, Presence)| Remote {
         trouble: local.causes.trouble(),
         presence: *presence,
-        extension: local.extension,
+        extended_to: local.extension.map(|extension| extension.deadline),
         may_lack_overwrite: false,
         ends_with: Some(local.ends_with),
     };

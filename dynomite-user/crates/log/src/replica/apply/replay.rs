@@ -18,7 +18,7 @@ use crate::model::position::Vector;
 use crate::state::ReplicaState;
 use crate::transport::view::View;
 
-/// An entry that has waited so long for the datastore is treated like one that is applied again.
+/// An entry that has taken so long to reach the datastore is treated like one that is applied again.
 const LATE_AFTER: Duration = Duration::from_millis(500);
 
 /// For each key and deadline the last effect that has replaced it: its entry, and the offset of its command in that entry.
@@ -45,6 +45,7 @@ impl Applier<'_> {
         let is_late = |_: &u64| {
             !self.streams.is_new(entry)
                 || self.state.source().age_of(entry, view.now) >= LATE_AFTER
+                || entry.millis() + LATE_AFTER.as_millis() as u64 <= view.wall_micros / 1000
                 || is_remote(entry, view)
         };
         let Some(deadline) = effect.head.deadline.filter(has_passed).filter(is_late) else { return false };

@@ -7,8 +7,8 @@ use super::{Applier, FAR, mismatch};
 use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::datastore::batch::Frames;
-use crate::merge::Setting;
 use crate::merge::probes::{has_kept, judge_probe, may_have_expired};
+use crate::merge::{Extension, Setting};
 use crate::model::effect::elements::Element;
 use crate::model::effect::forms::is_repeated_change;
 use crate::model::effect::{ABSENT, UNPROBED, integer};
@@ -59,8 +59,7 @@ pub enum Step {
     /// The step takes its replies itself.
     Examined(Examination),
     Raise(Bytes, Cause),
-    /// The key has expired here before an extension to this deadline has arrived.
-    MissedExtension(Bytes, u64),
+    Extension(Bytes, Extension),
     /// The origin of the last effect, whose clock is ahead, has found no key behind these entries.
     Begun(Bytes, Vector),
     RaiseElement(Bytes, Element),
@@ -78,7 +77,7 @@ impl Step {
     pub fn replies(&self) -> usize {
         match self {
             Step::Raise(..) | Step::RaiseElement(..) | Step::Begun(..) | Step::Flushed(_) => 0,
-            Step::Inserted(_) | Step::Popped(_) | Step::MissedExtension(..) => 0,
+            Step::Inserted(_) | Step::Popped(_) | Step::Extension(..) => 0,
             Step::Examined(Examination::Value(_)) => 2,
             _ => 1,
         }
@@ -122,7 +121,9 @@ impl Applier<'_> {
             self.repair.queue.learn(key, Facts::EXAMINED, true);
         }
         if there == ABSENT {
-            self.repair.queue.on_next_life(key, setting.millis, &mut cx.out.records);
+            // An origin that has missed a running extension, too, says nothing about it. A key with its own life here is past that.
+            let ended_by = if setting.is_concurrent && here != ABSENT { u64::MAX } else { setting.millis };
+            self.repair.queue.on_next_life(key, ended_by, &mut cx.out.records);
         }
         if let Some(deadline) = extension {
             let is_alive = here == there && self.state.phase.is_whole() || here == FAR;
@@ -214,8 +215,8 @@ impl Replica {
                     cx,
                 ),
                 Step::Raise(key, cause) => self.repair.queue.suspect(key, *cause, cx),
-                Step::MissedExtension(key, deadline) => {
-                    self.repair.queue.on_extension(key, *deadline, true, &mut cx.out.records);
+                Step::Extension(key, Extension { deadline, is_missed }) => {
+                    self.repair.queue.on_extension(key, *deadline, *is_missed, &mut cx.out.records);
                 }
                 Step::RaiseElement(key, element) => self.repair.queue.suspect_element(key, element, cx),
                 Step::ElementRestored(key, _) if is_error => self.repair.queue.suspect(key, Cause::Conflict, cx),
