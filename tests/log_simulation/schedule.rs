@@ -360,6 +360,6 @@ impl Run {
         let words = overlapping.flat_map(|request| request.commands.iter().flatten());
         let bytes: u64 = words.filter_map(|word| word.split_once('~')?.1.parse::<u64>().ok()).sum();
         let other_racks = self.world.nodes.iter().map(|node| node.place.rack).max().unwrap_or(0);
-        1000 * bytes * other_racks as u64 / bandwidth as u64
+        1000 * bytes * other_racks as u64 / bandwidth
     }
 }

@@ -22,7 +22,7 @@ use crate::model::effect::{ABSENT, Effect, FUNCTIONS, Kind};
 use crate::model::entry::Entry;
 use crate::model::position::{Origin, Stamp};
 
-pub use life::{Ending, Extension};
+pub use life::{Ending, RemoteDeadline};
 pub use window::Window;
 
 /// The applied effects on one key.
@@ -216,7 +216,7 @@ pub struct Merged {
     /// The key has expired here too early.
     pub lacks: bool,
     /// The deadline up to which the origin keeps the key alive, if the key has expired here.
-    pub extension: Option<Extension>,
+    pub extension: Option<RemoteDeadline>,
     /// The effect is skipped, but has begun a life without a deadline at its origin. So the key needs a probe all the same.
     pub is_skipped_creation: bool,
     pub need: Option<Need>,

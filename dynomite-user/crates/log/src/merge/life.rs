@@ -47,7 +47,7 @@ impl Ending {
 
 /// The deadline of a key at another replica, after a change that is concurrent with an expiry here.
 #[derive(Clone, Copy, Debug)]
-pub struct Extension {
+pub struct RemoteDeadline {
     pub deadline: u64,
     /// This replica has lost a part of that life: it began before the present one, or overlaps one that has expired here. The
     /// other replica then has the better value, until its life ends. Otherwise the change only moves that end.
@@ -262,13 +262,13 @@ impl Lives {
     }
 
     /// Returns what a change of the deadline says about its origin's life, if the key has expired or was created again here.
-    pub fn extension(&self, entry: &Entry, effect: &Effect, now: u64) -> Option<Extension> {
+    pub fn extension(&self, entry: &Entry, effect: &Effect, now: u64) -> Option<RemoteDeadline> {
         let deadline = effect.extension().filter(|_| Rule::Life.holds())?;
         let is_older =
             entry.stamp() < self.created && self.created.millis() < deadline && !self.is_created_within_life();
         let ended = self.unseen(entry).and_then(|last| last.deadline).filter(|ended| *ended <= now);
         let overlaps = ended.is_some_and(|ended| (entry.millis()..deadline).contains(&ended));
         (self.created != Stamp::default() || overlaps)
-            .then_some(Extension { deadline, is_missed: is_older || overlaps })
+            .then_some(RemoteDeadline { deadline, is_missed: is_older || overlaps })
     }
 }

@@ -86,7 +86,8 @@ impl Streams {
         self.catch_up = Some((now, None));
     }
 
-    pub fn may_have_forgotten(&mut self, streams: [Origin; 2]) {
+    /// The files may lack the last entries of these own streams.
+    pub fn on_incomplete_files(&mut self, streams: [Origin; 2]) {
         self.forgotten = streams.into();
     }
 

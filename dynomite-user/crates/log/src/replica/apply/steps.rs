@@ -8,7 +8,7 @@ use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::datastore::batch::Frames;
 use crate::merge::probes::{has_kept, judge_probe, may_have_expired};
-use crate::merge::{Extension, Setting};
+use crate::merge::{RemoteDeadline, Setting};
 use crate::model::effect::elements::Element;
 use crate::model::effect::forms::is_repeated_change;
 use crate::model::effect::{ABSENT, UNPROBED, integer};
@@ -59,7 +59,7 @@ pub enum Step {
     /// The step takes its replies itself.
     Examined(Examination),
     Raise(Bytes, Cause),
-    Extension(Bytes, Extension),
+    Extension(Bytes, RemoteDeadline),
     /// The origin of the last effect, whose clock is ahead, has found no key behind these entries.
     Begun(Bytes, Vector),
     RaiseElement(Bytes, Element),
@@ -121,7 +121,7 @@ impl Applier<'_> {
             self.repair.queue.learn(key, Facts::EXAMINED, true);
         }
         if there == ABSENT {
-            // An origin that has missed a running extension, too, says nothing about it. A key with its own life here is past that.
+            // The origin may have missed a running extension, too. So that one still counts, unless the key has a new life here.
             let ended_by = if setting.is_concurrent && here != ABSENT { u64::MAX } else { setting.millis };
             self.repair.queue.on_next_life(key, ended_by, &mut cx.out.records);
         }
@@ -215,7 +215,7 @@ impl Replica {
                     cx,
                 ),
                 Step::Raise(key, cause) => self.repair.queue.suspect(key, *cause, cx),
-                Step::Extension(key, Extension { deadline, is_missed }) => {
+                Step::Extension(key, RemoteDeadline { deadline, is_missed }) => {
                     self.repair.queue.on_extension(key, *deadline, *is_missed, &mut cx.out.records);
                 }
                 Step::RaiseElement(key, element) => self.repair.queue.suspect_element(key, element, cx),

@@ -142,7 +142,7 @@ impl Replica {
             replica.state.log.archive.set_state(FileState::Intact);
         }
         if !is_new && !is_complete {
-            replica.streams.may_have_forgotten([origin, replica.state.election.base().stream]);
+            replica.streams.on_incomplete_files([origin, replica.state.election.base().stream]);
         }
         if is_new || (is_damaged || !is_complete) && Rule::Incarnation.holds() {
             replica.renew_incarnation(cx);
