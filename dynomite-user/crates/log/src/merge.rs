@@ -351,7 +351,7 @@ impl History {
         if has_expired {
             merged.extension = self.lives.extension(entry, &effect, now);
         }
-        merged.lacks = merged.extension.is_some_and(|one| one.is_missed) || self.lives.has_missed(&effect, now);
+        merged.lacks = merged.extension.is_some_and(|one| one.is_missed) || self.lives.has_missed(entry, &effect, now);
         if let Some(deadline) = self.lives.stale_deadline(entry, &effect, now) {
             if updates.lacks_later {
                 return Merged { need: Some(Need::Removal), ..merged };

@@ -197,9 +197,11 @@ impl Lives {
         }
     }
 
-    /// Returns true if the key was created again after this deadline. A stamp may be ahead of the time.
-    fn is_reborn(&self, deadline: u64, now: u64) -> bool {
-        deadline <= self.created.millis().min(now)
+    /// Returns true if the key was created again after a deadline that concerns this entry. A stamp may be ahead of the time,
+    /// so a creation that the entry has seen does not count.
+    fn is_reborn(&self, entry: &Entry, deadline: u64, now: u64) -> bool {
+        let is_seen = self.created < entry.stamp() && self.beginning.is_some_and(|last| !last.is_unseen_by(entry));
+        deadline <= self.created.millis().min(now) && !is_seen
     }
 
     /// Returns true if the last creation has come within a running deadline. Its origin had missed that deadline, or had
@@ -217,7 +219,7 @@ impl Lives {
         let later = self.unseen(entry).filter(precedes).and_then(|last| last.deadline).filter(|_| Rule::Life.holds());
         let is_extended =
             |deadline: u64| self.extended_at.is_some_and(|at| at <= deadline) && self.is_created_within_life();
-        let has_ended = |deadline: u64| self.is_reborn(deadline, now);
+        let has_ended = |deadline: u64| self.is_reborn(entry, deadline, now);
         Branch::UpdateAheadOfDeadline
             .record_if(|| later.is_some_and(|deadline| deadline <= entry.millis() && has_ended(deadline)));
         // No applied effect has replaced the last deadline.
@@ -251,14 +253,14 @@ impl Lives {
     /// Returns the deadline that an effect sets, if it is that of an earlier life and so must not end the present one.
     pub fn stale_deadline(&self, entry: &Entry, effect: &Effect, now: u64) -> Option<u64> {
         let deadline = effect.head.deadline.filter(|_| effect.head.kind == Kind::Deadline && Rule::Life.holds());
-        deadline.filter(|deadline| entry.stamp() < self.created && self.is_reborn(*deadline, now))
+        deadline.filter(|deadline| entry.stamp() < self.created && self.is_reborn(entry, *deadline, now))
     }
 
     /// Returns true if a change of the deadline shows that this replica has mixed two lives. Either an extension comes after the
     /// key has expired here and was created again, or the updates of a life that has ended have joined the present one.
-    pub fn has_missed(&self, effect: &Effect, now: u64) -> bool {
+    pub fn has_missed(&self, entry: &Entry, effect: &Effect, now: u64) -> bool {
         let mut deadlines = found(effect).into_iter().chain(effect.head.deadline.filter(|_| Rule::Life.holds()));
-        effect.head.kind == Kind::Deadline && deadlines.any(|deadline| self.is_reborn(deadline, now))
+        effect.head.kind == Kind::Deadline && deadlines.any(|deadline| self.is_reborn(entry, deadline, now))
     }
 
     /// Returns what a change of the deadline says about its origin's life, if the key has expired or was created again here.
