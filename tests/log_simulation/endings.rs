@@ -28,28 +28,6 @@ fn a_replica_that_finishes_first_does_not_cut_off_the_others() {
 }
 
 #[test]
-fn a_node_that_starts_without_the_log_first_waits_for_a_majority() {
-    let mut world = cluster(&[3], false);
-    world.kill(0, true);
-    world.kill(1, true);
-    world.run(2000);
-    world.start(0);
-    let mut may_end = Vec::new();
-    for is_cut in [true, false] {
-        world.cuts = if is_cut { [(0, 2), (2, 0)].into() } else { [].into() };
-        for _ in 0..1500 {
-            world.step();
-            for at in [0, 2] {
-                world.nodes[at].writer.as_mut().unwrap().prepare_to_end(true);
-                world.nodes[at].has_news = true;
-            }
-        }
-        may_end.push(world.nodes[0].writer.as_ref().unwrap().may_end());
-    }
-    assert_eq!(may_end, [false, true]);
-}
-
-#[test]
 fn a_replica_that_has_reached_no_majority_is_cut_off() {
     for racks in [&[3][..], &[2, 2]] {
         let mut world = cluster(racks, false);

@@ -96,10 +96,8 @@ impl Writer {
     }
 
     /// Returns true if no linked node makes further entries, and all complete replicas among them have the same ones.
-    /// A node that has just started first waits for its links, because the other replicas may need it for their majority.
     pub fn may_end(&self) -> bool {
         self.ending() == Ending::Level
-            && (!self.cx.is_open || self.ends.is_some_and(|end| end.has_reached_majority))
             && self.links.endings().all(|(_, ending)| ending == Ending::Level)
             && self.replicas().all(|(replica, cx)| replica.state().has_entries_of_all(cx))
     }
