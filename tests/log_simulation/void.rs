@@ -206,6 +206,20 @@ fn the_only_replica_of_a_datacenter_needs_no_other_one_after_a_decision_that_it_
 }
 
 #[test]
+fn an_entry_whose_id_is_taken_leaves_room_for_the_next_ones() {
+    let mut world = cluster(&[1, 1], false);
+    for at in [0, 1] {
+        world.send(at, at, &words(&format!("XADD s 5 f {at}")));
+    }
+    world.run(100);
+    assert_eq!([0, 1].map(|at| replies(&mut world, at)), ["$3\r\n5-0\r\n"; 2]);
+    assert_eq!(ask(&mut world, 0, 0, "XADD s 6 f next"), "$3\r\n6-0\r\n");
+    assert!(world.rests_after(4000));
+    assert_eq!(crate::outages::counts(&world, 1).effects_failed, 0);
+    assert_eq!(ask(&mut world, 1, 1, "XLEN s"), ":3\r\n");
+}
+
+#[test]
 fn the_image_of_an_unlogged_entry_of_a_stream_displaces_no_earlier_entry() {
     let [right, wrong] = with_and_without(Rule::ImageInsertion, || {
         let mut world = cluster(&[1, 1], false);

@@ -151,6 +151,7 @@ fn the_scripts_of_a_batch_do_what_they_do_in_redis() {
         {apply} 5 REMOVED LTRIM l 1 -2 5 REMOVED ZREMRANGEBYSCORE z 2 9 3 SET k v 2 INCR k 6 SPLIT 2 SADD m a b all
         {apply} 3 MSET k - 3 SET j - 2 GET k 2 GET j a b c d e `all 8:3 4:2`
         {apply} 2 GET - k `one 3:1`
-        {apply} 6 INSERT s 3 10-0 a 10 6 INSERT l 3 1-0 a 1 all ; XINFO STREAM s"
+        {apply} 6 INSERT s 3 10-0 a 10 6 INSERT l 3 1-0 a 1 all ; XINFO STREAM s
+        {apply} 6 INSERT s 3 5-0 a taken all ; XRANGE s - +"
     ));
 }

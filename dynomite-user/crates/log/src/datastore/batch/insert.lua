@@ -9,10 +9,14 @@ local function sort(entries)
   for _, entry in ipairs(entries) do entry.rank = entry.rank or rank(entry[1]) end
   table.sort(entries, function(one, other) return one.rank < other.rank end)
 end
--- Replaces the stream's last entries, which have these ids.
-local function rewrite(key, ids, entries)
+local function describe(key)
   local about, list = {}, redis.call('XINFO', 'STREAM', key)
   for at = 1, #list, 2 do about[list[at]] = list[at + 1] end
+  return about
+end
+-- Replaces the stream's last entries, which have these ids.
+local function rewrite(key, ids, entries)
+  local about = describe(key)
   local last = about['last-generated-id']
   -- A datastore without XSETID must fail before it deletes anything.
   redis.call('XSETID', key, last)
@@ -60,6 +64,8 @@ local function insert(key, at, last)
     is_taken[entry[1]] = true
   end
   if #merged > #ids then rewrite(key, ids, merged) end
-  for _, entry in ipairs(displaced) do redis.call('XADD', key, '*', unpack(entry[2])) end
+  -- The next free id leaves room for the entries that follow in the log. The present time would exceed those of a backlog.
+  local next_id = #displaced > 0 and string.match(describe(key)['last-generated-id'], '%d+') .. '-*'
+  for _, entry in ipairs(displaced) do redis.call('XADD', key, next_id, unpack(entry[2])) end
   return #displaced == 0 and count_passed(key, late) or {err = 'ERR the entry has another id'}
 end
