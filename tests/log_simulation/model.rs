@@ -105,16 +105,17 @@ impl Request {
         Request { connection: u64::MAX, commands: vec![vec!["DEL".to_owned()]], began, ..Request::default() }
     }
 
-    /// Returns the long deadline of a decision without a reply, as a request of its own. An update at `dc_one` that has found
-    /// this deadline keeps it, also if the decision is rolled back. `merged` has the same rule for short deadlines.
+    /// Returns the deadline of a decision that may have been rolled back, as a request of its own. An update at `dc_one` that
+    /// has found this deadline keeps it.
     pub fn deadline_found_by(&self, update: &Request) -> Option<Request> {
-        let is_open = self.level >= Level::Quorum && self.reply.is_none();
+        let is_open = self.level >= Level::Quorum && self.calm_since.is_none_or(|since| since > self.began);
         let may_find = update.level == Level::One
             && !update.is_read()
             && update.datacenter == self.datacenter
-            && update.ended() >= self.began;
-        let millis = self.times_to_live().last().filter(|millis| is_open && may_find && *millis >= SHORT)?;
-        Some(Request { commands: vec![vec!["PEXPIRE".to_owned(), millis.to_string()]], ..self.clone() })
+            && update.ended() >= self.began
+            && update.began <= self.ended();
+        let millis = self.times_to_live().last().filter(|_| is_open && may_find)?;
+        Some(Request { commands: vec![vec!["PEXPIRE".to_owned(), millis.to_string()]], reply: None, ..self.clone() })
     }
 
     pub fn ended(&self) -> u64 {

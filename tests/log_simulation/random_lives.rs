@@ -7,7 +7,6 @@ use dynomite_tests::resp::words;
 use crate::histories::QUORUM;
 use crate::outages::{LARGE_DISK, counts, lost, start};
 use crate::shards::{ask, keys, replies};
-use crate::world::World;
 
 const KEYS: usize = 150;
 /// The two sides write in turn. The partition begins after the first write, and the last write of each side lasts.
@@ -59,6 +58,10 @@ fn play(schedules: &[Schedule], Shape(racks, side): Shape, reducing: &[usize], r
         assert_eq!(nodes.map(|at| ask(&mut world, at, at, QUORUM)), ["+OK\r\n"; 2]);
     }
     for (step, at) in (0..STEPS).zip(nodes.into_iter().cycle()) {
+        // The last writes of the keys stay in memory, so they are reduced after earlier ones of the other side.
+        if step > 1 && reducing.contains(&usize::from(at > 0)) {
+            world.send(at, at, &words(&format!("SET other{at} {}", "x".repeat(5000))).repeat(15));
+        }
         for (key, schedule) in schedules.iter().enumerate() {
             let Some(life) = schedule.get(&step) else { continue };
             let lines = [format!("HSET k{key} {step} 1"), format!("PEXPIRE k{key} {life}")];
@@ -73,22 +76,13 @@ fn play(schedules: &[Schedule], Shape(racks, side): Shape, reducing: &[usize], r
         }
     }
     world.run(rest_millis);
-    for at in reducing.iter().map(|side| nodes[*side]) {
-        overflow(&mut world, at);
-    }
+    assert!(reducing.iter().all(|side| counts(&world, nodes[*side]).entries_overflowed > 0));
     world.cuts.clear();
     keys(&mut world);
     assert_eq!(lost(&world), 0);
     let millis = world.wall_millis(0);
     let read = |key| world.nodes[0].datastore.ask(&[b"HKEYS", format!("k{key}").as_bytes()], millis);
     (0..KEYS).map(read).map(|names| names.iter().map(|name| name.parse().unwrap()).collect()).collect()
-}
-
-fn overflow(world: &mut World, at: usize) {
-    world.send(at, at, &words(&format!("SET other{at} {}", "x".repeat(60_000))).repeat(6));
-    world.run(300);
-    assert_eq!(replies(world, at), "+OK\r\n".repeat(6));
-    assert!(counts(world, at).entries_overflowed > 0);
 }
 
 /// Returns the keys with a wrong result. If all writes have one time to live, no write shortens the life of another one.

@@ -50,6 +50,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 940_001_191, &[], &[]),
     // A key is created by a clock that is ahead, and a slower one gives it a deadline before the stamp of that creation.
     (STABLE + 510_000_655, &[], &[]),
+    // Both sides of a long partition create a counter with a long deadline, and one side skips the writes of the other one.
+    (STABLE + 510_003_133, &[], &[]),
     // A leader asks a follower with a slow datastore for keys that it may have evicted.
     (STABLE + 510_002_894, &[], &[]),
     // The only replica of a datacenter loses its last decisions in a power failure, and gets a write right after its start.

@@ -80,8 +80,10 @@ pub struct Lives {
     created: Stamp,
     /// When a deadline was first changed, in milliseconds.
     extended_at: Option<u64>,
-    /// The deadline after each change. A key that was deleted or overwritten without one counts as ended.
-    deadlines: BTreeMap<Stamp, u64>,
+    /// `Written::is_reborn`, for the changes that are reduced.
+    has_reduced_rebirth: bool,
+    /// Each origin's changes of the deadline, from the first deadline on.
+    changes: BTreeMap<Origin, BTreeMap<Stamp, Change>>,
 }
 
 /// Returns the deadline that an effect has found.
@@ -112,13 +114,27 @@ impl Lives {
             number: written.writers.get(stamp.1),
         };
         let (changed, deadline) = written.deadline;
-        Lives {
+        let mut lives = Lives {
             last: (changed != Stamp::default()).then(|| change(changed, deadline)),
             beginning: written.created().map(|created| change(created, None)),
             created: written.created().unwrap_or_default(),
             extended_at: None,
-            deadlines: deadline.map(|deadline| (changed, deadline)).into_iter().collect(),
+            has_reduced_rebirth: written.is_reborn,
+            changes: BTreeMap::new(),
+        };
+        if deadline.is_some() {
+            lives.add_change(change(changed, deadline));
         }
+        lives
+    }
+
+    fn add_change(&mut self, change: Change) {
+        self.changes.entry(change.origin).or_default().insert(change.stamp, change);
+    }
+
+    /// Returns the last change of each origin before this stamp.
+    fn changes_before(&self, stamp: Stamp) -> impl Iterator<Item = Change> {
+        self.changes.values().filter_map(move |changes| Some(*changes.range(..stamp).next_back()?.1))
     }
 
     pub fn join(&mut self, other: &Lives) {
@@ -127,7 +143,9 @@ impl Lives {
         self.beginning = later(self.beginning, other.beginning);
         self.created = self.created.max(other.created);
         self.extended_at = self.extended_at.into_iter().chain(other.extended_at).min();
-        self.deadlines.extend(other.deadlines.range(..self.created).next_back());
+        for change in other.changes_before(self.created) {
+            self.add_change(change);
+        }
     }
 
     pub fn add(&mut self, entry: &Entry, effect: &Effect) {
@@ -145,10 +163,11 @@ impl Lives {
         if effect.head.kind == Kind::Deadline && found(effect).is_some() {
             self.extended_at = self.extended_at.into_iter().chain([stamp.millis()]).min();
         }
+        // A key that is deleted or overwritten without a deadline counts as ended.
         if let Some(deadline) = effect.extension().or(deadline) {
-            self.deadlines.insert(stamp, deadline);
-        } else if effect.overwrites() && !self.deadlines.is_empty() {
-            self.deadlines.insert(stamp, 0);
+            self.add_change(Change { deadline: Some(deadline), ..change });
+        } else if effect.overwrites() && !self.changes.is_empty() {
+            self.add_change(change);
         }
         if effect.changes_deadline() && is_later(self.last) {
             self.last = Some(change);
@@ -204,10 +223,11 @@ impl Lives {
         deadline <= self.created.millis().min(now) && !is_seen
     }
 
-    /// Returns true if the last creation has come within a running deadline. Its origin had missed that deadline, or had
-    /// removed the last element.
-    fn is_created_within_life(&self) -> bool {
-        self.deadlines.range(..self.created).next_back().is_some_and(|(_, deadline)| *deadline > self.created.millis())
+    /// Returns true if the last creation has come within a running deadline that this entry has not seen. The creator had missed
+    /// that deadline, or had removed the last element. A history has the seen changes only by chance, so those must not count.
+    fn is_created_within_life(&self, entry: &Entry) -> bool {
+        let unseen = self.changes_before(self.created).filter(|change| change.is_unseen_by(entry));
+        unseen.max_by_key(|change| change.stamp).is_some_and(|last| last.deadline > Some(self.created.millis()))
     }
 
     /// Returns true if an update must be left out, because it would change the key's next life.
@@ -218,7 +238,7 @@ impl Lives {
             |last: &Change| Some(entry.millis()) < last.deadline || (entry.stamp()..self.created).contains(&last.stamp);
         let later = self.unseen(entry).filter(precedes).and_then(|last| last.deadline).filter(|_| Rule::Life.holds());
         let is_extended =
-            |deadline: u64| self.extended_at.is_some_and(|at| at <= deadline) && self.is_created_within_life();
+            |deadline: u64| self.extended_at.is_some_and(|at| at <= deadline) && self.is_created_within_life(entry);
         let has_ended = |deadline: u64| self.is_reborn(entry, deadline, now);
         Branch::UpdateAheadOfDeadline
             .record_if(|| later.is_some_and(|deadline| deadline <= entry.millis() && has_ended(deadline)));
@@ -266,8 +286,14 @@ impl Lives {
     /// Returns what a change of the deadline says about its origin's life, if the key has expired or was created again here.
     pub fn extension(&self, entry: &Entry, effect: &Effect, now: u64) -> Option<RemoteDeadline> {
         let deadline = effect.extension().filter(|_| Rule::Life.holds())?;
-        let is_older =
-            entry.stamp() < self.created && self.created.millis() < deadline && !self.is_created_within_life();
+        // Two first creations lose nothing, because no life has ended.
+        let has_lost_any = self.has_reduced_rebirth
+            || self.changes_before(self.created).any(|change| change.is_unseen_by(entry))
+            || found(effect).is_some_and(|found| self.is_reborn(entry, found, now));
+        let is_older = has_lost_any
+            && entry.stamp() < self.created
+            && self.created.millis() < deadline
+            && !self.is_created_within_life(entry);
         let ended = self.unseen(entry).and_then(|last| last.deadline).filter(|ended| *ended <= now);
         let overlaps = ended.is_some_and(|ended| (entry.millis()..deadline).contains(&ended));
         (self.created != Stamp::default() || overlaps)

@@ -98,23 +98,23 @@ impl Reduced {
         if !effect.is_image() && self.extent.as_ref().is_some_and(|extent| !extent.lacks_elements) {
             self.add_elements(entry.stamp(), effect);
         }
-        self.join(&effect.key, written) == entry.stamp()
+        self.join(&effect.key, written, Some(&entry.seen)) == entry.stamp()
     }
 
     /// Adds what another replica has reduced, and this one never gets.
     pub fn borrow(&mut self, key: &[u8], written: Written) {
         let before = self.keys.bytes();
-        self.join(key, written.without_elements());
+        self.join(key, written.without_elements(), None);
         let grown = self.keys.bytes().saturating_sub(before);
         self.extent.iter_mut().for_each(|extent| extent.borrowed_bytes += grown);
     }
 
     /// Returns the stamp of the key's last write.
-    fn join(&mut self, key: &[u8], mut written: Written) -> Stamp {
+    fn join(&mut self, key: &[u8], mut written: Written, seen: Option<&Vector>) -> Stamp {
         let earlier = self.get(key);
         let Some(extent) = &mut self.extent else { return Stamp::default() };
         extent.to.join(&written.writers);
-        earlier.iter().for_each(|earlier| written.join(earlier));
+        earlier.iter().for_each(|earlier| written.join(earlier, seen));
         self.keys.insert(key, &extent.streams.pack(&written));
         written.last
     }

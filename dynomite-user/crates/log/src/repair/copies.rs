@@ -63,6 +63,7 @@ fn remote(image: &Image, state: &ReplicaState) -> Remote {
         trouble: image.trouble,
         presence: presence((image.dump.as_deref(), image.deadline), Absence::elsewhere(state)),
         extended_to: (image.extended_to != 0).then_some(image.extended_to),
+        has_stale_keys: false,
         may_lack_overwrite: false,
         ends_with: Some(image.ends_with),
     }
@@ -133,10 +134,12 @@ impl Repair {
         let has_merged =
             |report: &ReplicaReport| !report.history.has_stale_keys && report.logged.includes(state.log.floor());
         let may_have_skipped = !view.peers.last_report(from).is_some_and(has_merged);
+        let has_stale_keys = view.peers.last_report(from).is_some_and(|report| report.history.has_stale_keys);
         for image in images {
             let may_lack_overwrite = may_have_skipped && self.has_reduced_overwrite(state, &image.key);
             let ends_with = taken.includes(state.log.floor()).then_some(image.ends_with);
-            let offer = Evidence::Offer(Remote { may_lack_overwrite, ends_with, ..remote(&image, state) });
+            let offer =
+                Evidence::Offer(Remote { has_stale_keys, may_lack_overwrite, ends_with, ..remote(&image, state) });
             match self.resolve(state, &image.key, offer, view) {
                 Resolution::TakeRemote => accepted.push(image),
                 Resolution::GiveWay { loses_writes } => {

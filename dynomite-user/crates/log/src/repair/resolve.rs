@@ -47,6 +47,8 @@ pub struct Remote {
     pub presence: Presence,
     /// The key may have expired there before an extension to this deadline arrived.
     pub extended_to: Option<u64>,
+    /// The sender has reported that it has skipped writes, so its value may lack those of the local one.
+    pub has_stale_keys: bool,
     /// The sender may have skipped an overwrite or a deletion that the local value has.
     pub may_lack_overwrite: bool,
     /// `None`: the value lacks entries that this log has dropped, so its stamp cannot be compared.
@@ -163,7 +165,8 @@ fn resolve_offer(local: &Local, remote: Remote) -> Resolution {
     };
     // A value that has got an extension in time is better than one that has expired before it. If each has missed one, the
     // life that lasts longer counts. Any value that ends by itself is better than none, unless a deletion explains that.
-    let is_in_time = remote.extended_to < local.extension.map(|extension| extension.deadline);
+    let is_in_time = remote.extended_to < local.extension.map(|extension| extension.deadline)
+        && (!remote.has_stale_keys || local.facts.contains(Facts::MISSING));
     let has_survived = match remote.presence {
         Presence::Missing(_) => false,
         Presence::Expiring => is_in_time || local.facts.contains(Facts::MISSING) && !remote.may_lack_overwrite,

@@ -36,6 +36,9 @@ pub struct Written {
     /// messages and the tables of earlier releases do not have it.
     #[serde(skip)]
     pub created_millis: Option<u64>,
+    /// An update has created the key again after a deadline that these writes have set.
+    #[serde(skip)]
+    pub is_reborn: bool,
 }
 
 fn kinds_of(effect: &Effect) -> u8 {
@@ -73,15 +76,21 @@ impl Written {
         let is_creation = effect.head.probe == ABSENT && effect.may_create();
         let created_millis = Some(if is_creation { last.millis() } else { 0 });
         let writers = Vector::of(entry.origin, entry.number);
-        Some(Written { last, overwritten, deadline, writers, kinds, created_millis })
+        Some(Written { last, overwritten, deadline, writers, kinds, created_millis, is_reborn: false })
     }
 
-    /// Adds earlier effects, or concurrent ones.
-    pub fn join(&mut self, other: &Written) {
+    /// Adds earlier effects, or concurrent ones. `seen` is that of the entry, if these writes are one effect.
+    pub fn join(&mut self, other: &Written, seen: Option<&Vector>) {
+        // A deadline of the other side of a partition says nothing about a key that this side has found missing.
+        let changer = other.deadline.0.1;
+        let knows_deadline =
+            seen.is_none_or(|seen| changer == self.last.1 || seen.get(changer) >= other.writers.get(changer));
+        let follows_expiry = other.deadline.1.zip(self.created_millis).is_some_and(|(end, created)| end <= created);
+        self.is_reborn |= other.is_reborn || follows_expiry;
         self.created_millis = self.created_millis.zip(other.created_millis).map(|(own, earlier)| {
             // A key that is missing before its deadline has only lost its last element, and another replica may have more.
             let was_emptied = other.deadline.0 < self.last && other.deadline.1.is_some_and(|deadline| own < deadline);
-            if was_emptied { earlier } else { own.max(earlier) }
+            if was_emptied && knows_deadline { earlier } else { own.max(earlier) }
         });
         if other.deadline.0 > self.deadline.0 {
             self.deadline = other.deadline;
@@ -138,7 +147,7 @@ pub struct Streams(Vec<Origin>);
 
 type PackedStamp = (u64, usize);
 /// The stamps of the overwrite and of the deadline are left out if they are the last one. `created_millis` follows if it is
-/// known, where earlier releases ignore it.
+/// known, and then a 1 for `is_reborn`. Earlier releases ignore both.
 type Packed = (u8, PackedStamp, [Option<PackedStamp>; 2], Option<u64>, SmallVec<[(usize, u64); 4]>);
 
 impl Streams {
@@ -158,7 +167,7 @@ impl Streams {
     }
 
     pub fn pack(&mut self, written: &Written) -> Vec<u8> {
-        let Written { last, overwritten, deadline, writers, kinds, created_millis } = written;
+        let Written { last, overwritten, deadline, writers, kinds, created_millis, is_reborn } = written;
         let earlier = [*overwritten, deadline.0].map(|stamp| (stamp != *last).then(|| self.pack_stamp(stamp)));
         let writers = writers.iter().map(|(origin, number)| (self.position(origin), number)).collect();
         let packed: Packed = (*kinds, self.pack_stamp(*last), earlier, deadline.1, writers);
@@ -166,19 +175,22 @@ impl Streams {
         write_value(&packed, &mut bytes);
         if let Some(millis) = created_millis {
             write_value(millis, &mut bytes);
+            bytes.extend(is_reborn.then_some(1));
         }
         bytes
     }
 
     pub fn unpack(&self, bytes: &[u8]) -> Option<Written> {
         let ((kinds, last, earlier, deadline, numbers), rest): (Packed, _) = postcard::take_from_bytes(bytes).ok()?;
-        let created_millis = postcard::from_bytes(rest).ok();
+        let creation = postcard::take_from_bytes::<u64>(rest).ok();
+        let created_millis = creation.map(|(millis, _)| millis);
+        let is_reborn = creation.is_some_and(|(_, rest)| rest.first() == Some(&1));
         let mut writers = Vector::default();
         for (position, number) in numbers {
             writers.set(*self.0.get(position)?, number);
         }
         let [overwritten, changed] = earlier.map(|stamp| self.unpack_stamp(stamp.unwrap_or(last)));
         let (last, deadline) = (self.unpack_stamp(last)?, (changed?, deadline));
-        Some(Written { last, overwritten: overwritten?, deadline, writers, kinds, created_millis })
+        Some(Written { last, overwritten: overwritten?, deadline, writers, kinds, created_millis, is_reborn })
     }
 }

@@ -56,6 +56,7 @@ fn remotes() -> Vec<Remote> {
         trouble: None,
         presence: Presence::Lasting,
         extended_to: None,
+        has_stale_keys: false,
         may_lack_overwrite: false,
         ends_with: None,
     };
@@ -63,6 +64,7 @@ fn remotes() -> Vec<Remote> {
     let all = vary(vec![first], &troubles, |one, trouble| Remote { trouble, ..one });
     let all = vary(all, &PRESENCES[..4], |one, presence| Remote { presence, ..one });
     let all = vary(all, &[None, Some(1), Some(2)], |one, extended_to| Remote { extended_to, ..one });
+    let all = vary(all, &[false, true], |one, has_stale_keys| Remote { has_stale_keys, ..one });
     let all = vary(all, &[false, true], |one, may_lack_overwrite| Remote { may_lack_overwrite, ..one });
     vary(all, &[None, Some(0), Some(2)], |one, ends_with| Remote { ends_with, ..one })
 }
@@ -85,6 +87,7 @@ fn two_replicas_never_both_give_way() {
         trouble: local.causes.trouble(),
         presence: *presence,
         extended_to: local.extension.map(|extension| extension.deadline),
+        has_stale_keys: false,
         may_lack_overwrite: false,
         ends_with: Some(local.ends_with),
     };
