@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use crate::base::encoding::write_value;
 use crate::model::effect::{ABSENT, Effect, Kind};
 use crate::model::entry::Entry;
-use crate::model::position::{Origin, Stamp, Vector};
+use crate::model::position::{Origin, Stamp, TIME_BITS, Vector};
 
 /// The bits of `Written::kinds`. Updates of one of the first four kinds commute, or overwrite each other by their elements.
 const COUNTER: u8 = 1;
@@ -100,10 +100,12 @@ impl Written {
         self.kinds |= other.kinds;
     }
 
-    /// Returns the stamp of the last update that may have begun a life of the key.
+    /// Returns the stamp of the last update that may have begun a life of the key, rounded down to its millisecond. A later
+    /// stamp would put the creator's own deadline before the creation. The origin is that of the last write.
     pub fn created(&self) -> Option<Stamp> {
         let millis = self.created_millis.unwrap_or(self.last.millis());
-        (millis > 0).then(|| Stamp(self.last.0 - 1000 * self.last.millis().saturating_sub(millis), self.last.1))
+        let last = self.last.0 - self.last.0 % (1 << TIME_BITS) % 1000;
+        (millis > 0).then(|| Stamp(last - 1000 * self.last.millis().saturating_sub(millis), self.last.1))
     }
 
     pub(in crate::merge) fn classes(&self) -> impl Iterator<Item = Class> {
@@ -192,5 +194,19 @@ impl Streams {
         let [overwritten, changed] = earlier.map(|stamp| self.unpack_stamp(stamp.unwrap_or(last)));
         let (last, deadline) = (self.unpack_stamp(last)?, (changed?, deadline));
         Some(Written { last, overwritten: overwritten?, deadline, writers, kinds, created_millis, is_reborn })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_creation_gets_no_later_stamp_than_it_had() {
+        for era in [0, 3 << TIME_BITS] {
+            let last = Stamp(era + 9_000_999, Origin(1));
+            let written = Written { last, created_millis: Some(7000), ..Written::default() };
+            assert_eq!(written.created(), Some(Stamp(era + 7_000_000, Origin(1))));
+        }
     }
 }
