@@ -407,3 +407,26 @@ fn a_replica_that_was_rebuilt_after_a_later_update_does_not_undo_it() {
     let others = [(SMALL_DISK, false), (LARGE_DISK, false), (LARGE_DISK, true)];
     assert_eq!(others.map(case), ["1, 1 lost", "101, 0 lost", "101, 0 lost"]);
 }
+
+#[test]
+fn a_reduced_deadline_that_the_other_side_has_replaced_does_not_return() {
+    for is_reduced in [false, true] {
+        let mut world = start(&[1, 1], LARGE_DISK);
+        cut(&mut world, 1);
+        for line in ["INCR ended", "PEXPIRE ended 800000", "INCR reused", "PEXPIRE reused 800000"] {
+            assert_eq!(ask(&mut world, 0, 0, line), ":1\r\n");
+        }
+        for line in ["INCR ended", "PEXPIRE ended 3000", "INCR reused", "DEL reused", "INCR reused"] {
+            assert_eq!(ask(&mut world, 1, 1, line), ":1\r\n");
+        }
+        assert_eq!(ask(&mut world, 1, 1, "INCR ended"), ":2\r\n");
+        if is_reduced {
+            overflow(&mut world, 0);
+        }
+        world.run(4000);
+        world.cuts.clear();
+        keys(&mut world);
+        let found = ask(&mut world, 0, 0, "EXISTS ended") + &ask(&mut world, 0, 0, "PTTL reused");
+        assert_eq!(found, ":0\r\n:-1\r\n", "{is_reduced}");
+    }
+}

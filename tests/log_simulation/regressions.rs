@@ -52,6 +52,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 510_000_655, &[], &[]),
     // Both sides of a long partition create a counter with a long deadline, and one side skips the writes of the other one.
     (STABLE + 510_003_133, &[], &[]),
+    // A late update has seen the deadline that has replaced a reduced one, and that deadline has passed.
+    (STABLE + 510_005_528, &[], &[]),
     // A leader asks a follower with a slow datastore for keys that it may have evicted.
     (STABLE + 510_002_894, &[], &[]),
     // The only replica of a datacenter loses its last decisions in a power failure, and gets a write right after its start.

@@ -227,7 +227,10 @@ impl Applier<'_> {
     #[inline]
     fn prepare_window(&mut self, entry: &Entry, flight: &Flight) -> bool {
         let store = self.state.source();
-        self.window.prepare((&entry.seen, store.floor()), &flight.applied, |origin, number| {
+        let needs_all = store.reduced.is_active()
+            && entry.effects().any(|effect| store.reduced.has_unseen_deadline(entry, &effect));
+        let seen = if needs_all { store.floor() } else { &entry.seen };
+        self.window.prepare((seen, store.floor()), &flight.applied, |origin, number| {
             store.get(origin, number).map(|one| &**one)
         })
     }
@@ -247,6 +250,10 @@ impl Applier<'_> {
         let now = view.wall_micros / 1000;
         if dropped != Dropped::Reduced {
             return self.window.merge(entry, effect, now);
+        }
+        if self.reduced_for(entry, &effect).has_unseen_deadline(entry, &effect) {
+            let get = |origin, number| self.state.entry(origin, number).map(|entry| &**entry);
+            self.window.cover(self.state.source().floor(), reached, get);
         }
         self.merge_with_reduced(entry, effect, now)
     }

@@ -144,6 +144,15 @@ impl Reduced {
         Some(Summary { history, written, lacks_elements, recalled })
     }
 
+    /// Returns true if an update has not seen an earlier, reduced change of its key's deadline. Any entry in memory may have
+    /// replaced that deadline, so the window must cover them all.
+    pub fn has_unseen_deadline(&self, entry: &Entry, update: &Effect) -> bool {
+        let is_unseen = |Written { deadline: (stamp, deadline), writers, .. }| {
+            deadline.is_some() && stamp < entry.stamp() && entry.seen.get(stamp.1) < writers.get(stamp.1)
+        };
+        update.may_create() && self.get(&update.key).is_some_and(is_unseen)
+    }
+
     /// Returns the last reduced flush of a database, unless the entry has seen it.
     pub fn unseen_flush(&self, entry: &Entry, database: Database) -> Option<&Entry> {
         self.flush_of(database).filter(|flush| !flush.is_within(&entry.seen))

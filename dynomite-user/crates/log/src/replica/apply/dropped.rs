@@ -33,7 +33,7 @@ impl Applier<'_> {
         self.state.needs_files_for(entry).then(|| self.recall.stamps_for(effects)).flatten()
     }
 
-    fn reduced_for(&self, entry: &Entry, effect: &Effect) -> &Reduced {
+    pub fn reduced_for(&self, entry: &Entry, effect: &Effect) -> &Reduced {
         self.recalled_stamps(entry, std::iter::once(effect.clone())).unwrap_or(&self.state.source().reduced)
     }
 
