@@ -65,6 +65,16 @@ fn until_equal(cluster: &Cluster, count: usize) {
     });
 }
 
+/// Waits until every replica has these items, in a cluster with one node in each rack. Equal replicas do not show that:
+/// they are equal, too, if one has restarted and the others have not applied its writes yet.
+#[track_caller]
+fn until_filled(cluster: &Cluster, count: usize, value: &str) {
+    for mut datastore in cluster.datastores() {
+        until("the replica has the items", || count_with(&mut datastore, count, value) == count);
+    }
+    until_equal(cluster, count);
+}
+
 /// Runs `act` while a client counts in 16 keys. Each reply must have the next number.
 fn while_counting(mut client: Client, act: impl FnOnce()) {
     let is_over = &AtomicBool::new(false);

@@ -3,7 +3,7 @@
 use dynomite_tests::site::{command, run};
 use dynomite_tests::{Cluster, Shape, until};
 
-use super::{ask_all, at_level, check, count_with, fill, items, three_racks, until_equal};
+use super::{ask_all, at_level, check, count_with, fill, items, three_racks, until_equal, until_filled};
 
 const KEYS: usize = 5000;
 
@@ -40,7 +40,7 @@ fn a_delayed_flush_of_one_memcached_is_noticed() {
     until_equal(&cluster, 100);
     check(&mut cluster.datastores()[0], "flush_all 2", "OK|");
     until("the node notices", || cluster.members[0].node.log().contains("must be rebuilt"));
-    until_equal(&cluster, 100);
+    until_filled(&cluster, 100, "v");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use dynomite_tests::site::run;
 use dynomite_tests::{Cluster, Host, Shape, until};
 
 use super::crawler::{BARE, Reply, WITH_OK, cluster_with};
-use super::{at_level, check, count_with, fill, log_of, until_equal};
+use super::{at_level, check, count_with, fill, log_of, until_equal, until_filled};
 
 const KEYS: usize = 200;
 const AT_LIMIT: Reply = Reply::After("ERROR Too many open connections\r\n");
@@ -25,7 +25,7 @@ fn a_cluster_starts_flushes_and_refills_with_either_form_of_a_list() {
         assert_eq!(count_with(&mut client, KEYS, "old"), 0);
         fill(&mut client, KEYS, "new");
         cluster.members[1].datastore.as_mut().unwrap().restart();
-        until_equal(&cluster, KEYS);
+        until_filled(&cluster, KEYS, "new");
         cluster.until_led();
         assert_eq!(count_with(&mut cluster.datastores()[1], KEYS, "new"), KEYS);
     }
@@ -71,7 +71,7 @@ fn a_leader_that_can_neither_flush_nor_list_hands_over_and_recovers() {
     fill(&mut cluster.client(0), KEYS, "old");
     let stuck = cluster.until_led();
     cluster.members[stuck].datastore.as_mut().unwrap().restart_with(&["-F"]);
-    until_equal(&cluster, KEYS);
+    until_filled(&cluster, KEYS, "old");
     cluster.until_led();
     crawlers[stuck].set(AT_LIMIT);
     let mut client = cluster.client((stuck + 1) % 3);
