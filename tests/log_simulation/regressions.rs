@@ -58,6 +58,12 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 510_002_894, &[], &[]),
     // The only replica of a datacenter loses its last decisions in a power failure, and gets a write right after its start.
     (STABLE + 510_006_237, &[], &[]),
+    // All markers are flushed between the execution of a decision and its commit, and its leader later becomes the source.
+    (STABLE + 520_001_547, &[], &[]),
+    // The only complete replica is flushed, and a decision follows at once.
+    (STABLE + 510_003_853, &[], &[]),
+    // A leader is flushed, and then moves, so it has no link to another replica at its next decision.
+    (STABLE + FIRST_WITH_CHANGES + 520_000_024, &[], &[]),
     // All markers are flushed while a node without files is stopped, so no source exists until the operator rebuilds that node.
     (STABLE + FIRST_WITH_CHANGES + 720_000_103, &[], &[]),
     // A flushed datastore with a marker competes with two that have their keys and only the markers of other shards.

@@ -10,7 +10,7 @@ use dynomite_base::Moment;
 use crate::base::rules::{Rule, invariant};
 use crate::context::status::Status;
 use crate::datastore::scan::START;
-use crate::model::marker::{Executed, Marker};
+use crate::model::marker::Marker;
 use crate::model::position::{NodeId, Vector};
 use crate::transport::message::Content;
 use crate::transport::pull::Pull;
@@ -79,8 +79,6 @@ pub struct Survey {
     pub unmarked: Vector,
     /// The number of those entries that the log has dropped, if a flush has taken only the marker.
     pub unmarked_dropped: u64,
-    /// The last decision that they may contain before its commit.
-    pub unmarked_decision: Option<Executed>,
     /// The datastore has lost keys, and those that it still has are right. `keys` is 0, so that a rebuild deletes none of them.
     pub is_short: bool,
     pub since: Moment,

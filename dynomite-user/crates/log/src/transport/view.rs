@@ -180,6 +180,10 @@ impl View {
         self.peers.report(id, self.now).is_some_and(|report| report.content == Content::Whole)
     }
 
+    pub fn is_only_replica(&self) -> bool {
+        self.others().next().is_none()
+    }
+
     /// Returns true if another replica runs and was complete at its last report. That report may be old after a pause of this node.
     pub fn has_other_copy(&self) -> bool {
         let runs = |id| self.peers.is_linked(id) || self.peers.is_reachable(id, self.now);

@@ -280,7 +280,7 @@ impl Audit {
             && flight.flush_check.sizes.iter().all(|(known, ..)| *known != database.number())
             && self.flushes.expected.is_some()
             && self.is_audited(phase, view)
-            && view.has_other_copy();
+            && !view.is_only_replica();
         if !is_due {
             return false;
         }
@@ -326,7 +326,7 @@ impl Audit {
                     flushes.suspect(number, is_used);
                 }
             }
-            if view.has_other_copy() {
+            if !view.is_only_replica() {
                 state.election.step_down("another client has flushed its datastore");
             }
         }

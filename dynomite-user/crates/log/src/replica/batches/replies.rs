@@ -169,7 +169,8 @@ impl Replica {
         } else if flight.has_copies {
             self.state.identity.invalidate_markers();
         }
-        let has_met_flush = self.audit.has_met_flush(flight) && cx.has_other_copy();
+        // A replica that is away or incomplete may have the keys, too, so the calls wait for the audit in any case.
+        let has_met_flush = self.audit.has_met_flush(flight) && !cx.is_only_replica();
         self.audit.complete_inquiry(&mut self.state, &self.repair.queue, flight, &mut replies, cx);
         for reading in std::mem::take(&mut flight.readings) {
             self.complete_reading(reading, flight, &mut replies, cx);

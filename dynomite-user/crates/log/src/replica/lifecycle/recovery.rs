@@ -265,7 +265,7 @@ impl Replica {
         }
         marker.iter().for_each(|marker| self.repair.losses.on_found_in_datastore(&marker.reached()));
         let last_keys = last_batch(Value::of(written).text().unwrap_or_default(), Value::of(recorded).list());
-        let executed = self.state.speculation.executed().or(self.state.phase.survey().unmarked_decision);
+        let executed = self.state.speculation.executed();
         let checked = self.state.applied.clone();
         self.locate(marker.as_ref(), last_keys.as_ref(), cx);
         // The next save may come before the end of a rewind.
@@ -284,8 +284,12 @@ impl Replica {
         // A replay onto keys that have only lost their marker would repeat writes. But without a flush, a datastore with only
         // the markers of other shards has restarted from a save from before this shard's keys arrived.
         let has_lost_marker = marker.is_none() && keys > 0 && (!is_newcomer || self.audit.flushes.has_suspects());
-        let (unmarked, unmarked_decision) =
-            if has_lost_marker { (self.streams.known().clone(), executed) } else { Default::default() };
+        let mut unmarked = Vector::default();
+        if has_lost_marker {
+            unmarked = self.streams.known().clone();
+            // The keys still contain the uncommitted decisions, which their commit must not execute again.
+            self.state.speculation.on_located(executed);
+        }
         let has_kept_keys =
             !unmarked.is_empty() && self.audit.flushes.has_suspects() && !self.audit.flushes.is_urgent();
         self.state.phase.set_survey(Survey {
@@ -295,7 +299,6 @@ impl Replica {
             keys,
             is_newcomer,
             unmarked,
-            unmarked_decision,
             checked,
             is_short: false,
             since: cx.now,

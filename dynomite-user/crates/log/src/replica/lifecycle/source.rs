@@ -237,7 +237,7 @@ impl Replica {
         let survey = self.state.phase.survey();
         let (mut had, executed) = match &survey.marker {
             Some(marker) => (marker.applied.clone(), marker.executed),
-            None => (survey.unmarked.clone(), survey.unmarked_decision),
+            None => (survey.unmarked.clone(), self.state.speculation.executed()),
         };
         // A former leader's datastore also has its last decisions, which other logs would deliver again.
         if let Some(last) = executed {
