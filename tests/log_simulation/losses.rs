@@ -22,6 +22,7 @@ struct Loss {
     lost: Lost,
 }
 
+#[derive(Default)]
 struct Episode {
     /// Every replica has the writes that were acknowledged before this time.
     settled: u64,
@@ -30,6 +31,8 @@ struct Episode {
     losses: Vec<Loss>,
     /// The racks in which a datastore has lost its marker.
     unmarked: BTreeSet<usize>,
+    /// The racks that a node has left in order. Its neighbour copies the keys only afterwards, from the other racks.
+    departed: BTreeSet<usize>,
 }
 
 pub struct Losses {
@@ -42,6 +45,12 @@ impl Episode {
     fn racks(&self) -> usize {
         self.losses.iter().map(|loss| loss.rack).collect::<BTreeSet<_>>().len()
     }
+
+    /// Returns the number of racks that have had such a loss, or that a node has left.
+    fn racks_without(&self, is_meant: fn(Lost) -> bool) -> usize {
+        let struck = self.losses.iter().filter(|loss| is_meant(loss.lost)).map(|loss| loss.rack);
+        struck.chain(self.departed.iter().copied()).collect::<BTreeSet<_>>().len()
+    }
 }
 
 impl Losses {
@@ -51,7 +60,7 @@ impl Losses {
     }
 
     pub fn begin_episode(&mut self, settled: u64, began: u64) {
-        self.episodes.push(Episode { settled, began, losses: Vec::new(), unmarked: BTreeSet::new() });
+        self.episodes.push(Episode { settled, began, ..Episode::default() });
     }
 
     pub fn record(&mut self, node: usize, lost: Lost, world: &World) {
@@ -60,6 +69,10 @@ impl Losses {
 
     pub fn record_lost_marker(&mut self, rack: usize) {
         self.episodes.last_mut().expect("a loss is part of an episode").unmarked.insert(rack);
+    }
+
+    pub fn record_departure(&mut self, rack: usize) {
+        self.episodes.last_mut().expect("a departure is part of an episode").departed.insert(rack);
     }
 
     /// A node that was removed is no replica until all others know that it is back.
@@ -145,9 +158,8 @@ impl Losses {
     pub fn may_be_forgotten(&self, request: &Request) -> bool {
         self.episodes.iter().any(|episode| {
             let logs = || episode.losses.iter().filter(|loss| loss.lost.log);
-            let racks = logs().map(|loss| loss.rack).collect::<BTreeSet<_>>().len();
             logs().any(|loss| loss.at >= request.began)
-                && (request.ended() >= episode.settled || racks == self.racks.len())
+                && (request.ended() >= episode.settled || episode.racks_without(|lost| lost.log) == self.racks.len())
         })
     }
 
@@ -166,7 +178,7 @@ impl Losses {
         let near = || episode.losses.iter().filter(|loss| loss.datacenter == request.datacenter);
         let all_racks = episode.racks();
         let loses_data = episode.losses.iter().any(|loss| loss.lost.data);
-        if all_racks == self.racks.len() && loses_data {
+        if episode.racks_without(|_| true) == self.racks.len() && loses_data {
             return true;
         }
         // A datastore that loses its data gets them back from its log and one complete replica.

@@ -149,6 +149,14 @@ impl Request {
     pub fn may_extend(&self) -> bool {
         self.commands.iter().any(|words| matches!(words[0].as_str(), "PERSIST" | "PEXPIRE"))
     }
+
+    /// Returns true if the request has ended by giving an existing key a long time to live.
+    pub fn has_extended(&self) -> bool {
+        let has_found_key =
+            self.reply.as_ref().and_then(|reply| reply.words.last()).is_some_and(|words| words == &["1"]);
+        let is_long = |words: &Words| words[0] == "PEXPIRE" && commands::time_to_live(words) >= Some(SHORT);
+        has_found_key && self.commands.last().is_some_and(is_long)
+    }
 }
 
 impl fmt::Display for Request {

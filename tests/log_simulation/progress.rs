@@ -141,8 +141,13 @@ impl Period {
 
     /// Returns the nodes whose entries may reach no other log.
     fn alone(&self) -> u64 {
+        self.alone_within(u64::MAX)
+    }
+
+    /// Returns the nodes that reach no other working node of this group.
+    fn alone_within(&self, group: u64) -> u64 {
         let Health { members, down, silent, sick, .. } = self.health;
-        let working = members & !(down | silent | sick);
+        let working = group & members & !(down | silent | sick);
         let is_alone = |node: &usize| nodes_of(working & !(1 << node)).all(|other| self.is_dead(*node, other));
         nodes_of(members).filter(is_alone).map(|node| 1 << node).sum()
     }
@@ -294,11 +299,13 @@ impl Timeline {
     pub fn may_fail_over(&self, node: usize, from: u64, to: u64) -> bool {
         let (rack, datacenter) = (group_of(&self.racks, node), group_of(&self.datacenters, node));
         let periods = self.between(from.saturating_sub(SILENCE_NOTICED), to);
-        // A replica that is cut off may have void decisions. One that was alone has to catch up.
+        // A replica that is cut off may have void decisions. One that was alone, also only in its datacenter, has to catch up.
         let is_impaired = |period: &Period| {
             (period.broken() | period.struck | period.cut_within(datacenter)) & rack != 0 || period.health.changes > 0
         };
-        periods.iter().any(is_impaired) || periods.windows(2).any(|two| two[0].alone() & !two[1].alone() & rack != 0)
+        let returns_to =
+            |group| periods.windows(2).any(|two| two[0].alone_within(group) & !two[1].alone_within(group) & rack != 0);
+        periods.iter().any(is_impaired) || returns_to(u64::MAX) || returns_to(datacenter)
     }
 
     /// Returns true if a reply has succeeded in time, or the schedule explains why it has not.

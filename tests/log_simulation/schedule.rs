@@ -260,6 +260,9 @@ impl Run {
             self.clients.iter_mut().filter(|_| lost.log).for_each(|clients| clients.excuse_since(settled, datacenter));
         }
         match fault {
+            Fault::Leave if world.nodes[at].writer.is_some() && world.rack_of(at).len() > 1 => {
+                self.losses.record_departure(rack);
+            }
             Fault::LostConnection | Fault::ClockJump | Fault::DiskFull => self.timeline.strike(at),
             Fault::Start if world.nodes[at].jump != 0 => self.timeline.on_loss(at),
             Fault::FlushMarker if self.cache.is_none() => {

@@ -324,14 +324,18 @@ impl KeyCase<'_> {
         })
     }
 
-    /// Returns true if only the loss of an acknowledged write explains what a rack has.
+    /// Returns true if only the loss of an acknowledged write explains what a rack has, or if an extension has not kept the key.
     fn lacks_writes(&self) -> bool {
         let (mut history, _) = self.history();
         history.retain(|request| request.connection != Request::possible_deletion(0).connection);
         for request in &mut history {
             request.is_excused = false;
         }
-        self.replicas.iter().any(|replica| !model::allows(&history, Rules::Conflicts, &replica.outcome))
+        // The model lets a key expire before an extension arrives. That is the loss which a node reports.
+        let writes = history.iter().filter(|request| !request.is_read());
+        let is_extended = writes.max_by_key(|request| request.began).is_some_and(Request::has_extended);
+        is_extended && self.replicas.iter().all(|replica| replica.outcome.value.is_none())
+            || self.replicas.iter().any(|replica| !model::allows(&history, Rules::Conflicts, &replica.outcome))
     }
 
     fn judge(&self, verdict: &mut Verdict) {
