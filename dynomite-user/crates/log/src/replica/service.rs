@@ -109,6 +109,8 @@ impl Replica {
         let set_aside =
             if let Stage::SetAside(history) = self.state.phase.stage() { Some(history.clone()) } else { None };
         let is_known = self.state.phase.is_whole() || self.session.is_established();
+        let wants_keys = self.repair.queue.wants_any() || self.repair.queue.stale().wants_any();
+        let needs_more = self.feed.is_fetching() || wants_keys || !self.state.phase.is_whole();
         ReplicaReport {
             origin: self.state.election.origin(),
             logged: self.state.log.logged().clone(),
@@ -131,18 +133,11 @@ impl Replica {
                 offer: self.state.log.offer(),
                 is_listing: self.repair.bridge.is_listing(),
                 has_stale_keys: !self.repair.queue.stale().is_empty() || self.repair.bridge.due_flush().is_some(),
-                is_fed_from_afar: self.feed.is_fed_from_afar(view.now) && self.needs_more(),
+                is_fed_from_afar: self.feed.is_fed_from_afar(view.now) && needs_more,
                 ahead_until: view.clocks.ahead_until(),
                 lead_rank: view.lead_rank(),
             },
         }
-    }
-
-    fn needs_more(&self) -> bool {
-        self.feed.is_fetching()
-            || self.repair.queue.wants_any()
-            || self.repair.queue.stale().wants_any()
-            || !self.state.phase.is_whole()
     }
 
     fn inflow(&self, view: &View) -> Inflow {

@@ -16,6 +16,9 @@ use crate::transport::message::Content;
 use crate::transport::pull::Pull;
 use crate::transport::view::View;
 
+/// Entries count as lost when no reachable log has got them within this time.
+pub const SUPPLY_TIME: Duration = Duration::from_secs(1);
+
 #[derive(Clone)]
 pub enum Stage {
     /// The datastore needs keys, and has no source yet.
@@ -336,5 +339,19 @@ impl Phase {
     pub fn go_on_as_best(&mut self, since: Moment, view: &View) -> Duration {
         self.seeking_mut().into_iter().for_each(|seeking| seeking.is_best_since = Some(since));
         view.now.since(since)
+    }
+
+    /// Sets the datastore aside with its history, once the logs have had their time to get its entries.
+    pub fn set_aside(&mut self, history: Vector, view: &View) {
+        if !matches!(self.stage, Stage::SetAside(_)) {
+            if self.go_on_seeking(true, view) < SUPPLY_TIME {
+                return;
+            }
+            tracing::error!(
+                "this datastore and the other replicas each have writes that the other side lacks, and they cannot be merged; \
+                 the datastore stays as it is until you run `dynomite admin resolve` at a node whose keys must stay"
+            );
+        }
+        self.enter(Stage::SetAside(history));
     }
 }

@@ -115,7 +115,7 @@ impl ReplicaState {
 
     /// The same for an entry that the datastore gets later.
     pub fn publish(&mut self, entry: Entry, cx: &mut Context) {
-        let entry = std::sync::Arc::new(entry);
+        let entry = Arc::new(entry);
         cx.record(&Record::Entry(entry.clone()));
         self.log.store.append(entry.clone(), cx.now);
         for id in cx.others().map(|member| member.id).collect::<smallvec::SmallVec<[NodeId; 8]>>() {
@@ -162,5 +162,22 @@ impl ReplicaState {
             Some(reached) => reached.includes(self.log.floor()) && !reached.includes(floor),
             None => !has_answered,
         }
+    }
+
+    /// If a replica is down and needs a rebuild already, returns the entries that no other replica needs. This replica
+    /// does not need those of `stable`.
+    pub fn stable_without_absent(&self, mut stable: Vector, view: &View) -> Option<Vector> {
+        let mut has_absent = false;
+        for member in view.others() {
+            let report = view.peers.last_report(member.id);
+            if !view.peers.is_reachable(member.id, view.now)
+                && report.is_none_or(|one| !one.logged.includes(self.log.floor()))
+            {
+                has_absent = true;
+            } else {
+                stable.meet(&report.filter(|one| self.applied.includes(&one.applied))?.applied);
+            }
+        }
+        has_absent.then_some(stable)
     }
 }

@@ -103,6 +103,11 @@ impl Log {
         self.memory() <= reduces_above(view) && !self.reduction.is_under_way
     }
 
+    /// Returns true if entries must leave the memory. `is_paced`: the replica fetches entries, and limits them itself.
+    pub fn overflows(&self, is_paced: bool, view: &View) -> bool {
+        self.memory() > view.bytes_max && !(self.reduced.is_active() && is_paced)
+    }
+
     pub fn is_reducing(&self) -> bool {
         self.reduction.is_under_way
     }

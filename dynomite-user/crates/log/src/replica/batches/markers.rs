@@ -15,7 +15,6 @@ use crate::model::position::{NodeId, Origin, Vector};
 use crate::model::settings::Names;
 use crate::replica::Replica;
 use crate::replica::redis::calls::Planned;
-use crate::state::identity;
 use crate::state::phase::Stop;
 use crate::transport::view::View;
 
@@ -111,23 +110,16 @@ impl Replica {
     pub fn waits_for_stream(&self, flight: &Flight, view: &View) -> bool {
         self.state.stream.wants_earlier(self.state.log.logged(), view)
             && view.now.since(self.state.phase.survey().since) < ADOPTION_TIME
-            && self.adoptable_stream(flight, view).is_none()
+            && self.state.adoptable_stream(&flight.applied, self.streams.known(), view).is_none()
     }
 
     /// Returns the stream of the next own entry.
     pub fn stream_for_entry(&mut self, flight: &Flight, cx: &mut Context) -> Origin {
         let mut own = self.state.stream;
-        let earlier = || self.adoptable_stream(flight, &cx.view);
+        let earlier = || self.state.adoptable_stream(&flight.applied, self.streams.known(), &cx.view);
         let stream = own.for_next_entry(&cx.view, earlier, || Origin::random(&mut cx.random));
         self.state.stream = own;
         stream
-    }
-
-    fn adoptable_stream(&self, flight: &Flight, view: &View) -> Option<Origin> {
-        let mut used = self.state.identity.parent().clone();
-        [self.state.log.logged(), self.streams.known()].into_iter().for_each(|entries| used.join(entries));
-        self.state.phase.survey().marker.iter().for_each(|marker| used.join(&marker.applied));
-        identity::adoptable(&flight.applied, &used, view)
     }
 
     /// Returns the marker if it is sealed for a merge of shards. Such a marker names no node, so that no process inherits its stream.

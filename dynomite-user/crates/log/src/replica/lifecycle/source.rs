@@ -20,7 +20,7 @@ use crate::model::version::Version;
 use crate::repair::queue::Exit;
 use crate::replica::Replica;
 use crate::replica::cache::expects_direct_flushes;
-use crate::state::phase::Stage;
+use crate::state::phase::{SUPPLY_TIME, Stage};
 use crate::state::standing::{Standing, score};
 use crate::state::witnesses::unheard_neighbours;
 use crate::storage::record::Record;
@@ -30,8 +30,6 @@ use crate::transport::view::View;
 
 /// A datastore with foreign keys is examined again so often.
 const FOREIGN_PERIOD: Duration = Duration::from_secs(1);
-/// Entries count as lost when no reachable log has got them within this time.
-const SUPPLY_TIME: Duration = Duration::from_secs(1);
 /// A datastore becomes the source when it has been the best one for so long. A score changes with a new connection, and two
 /// replicas that each go by an older report of the other one would both become the source.
 const BEST_TIME: Duration = HEARD_FOR;
@@ -105,7 +103,7 @@ impl Replica {
                 }
                 return;
             }
-            Standing::Diverged(history) => return self.set_aside(history, cx),
+            Standing::Diverged(history) => return self.state.phase.set_aside(history, cx),
         };
         self.state.phase.go_on_seeking(false, cx);
         if cx.members.is_owner(cx.id) && !expects_direct_flushes(cx) {
@@ -144,19 +142,6 @@ impl Replica {
         self.state.is_furthest_ahead(view)
             && self.state.phase.go_on_as_best(best_since, view) >= view.extended(SUPPLY_TIME)
             && !self.session.is_busy()
-    }
-
-    fn set_aside(&mut self, history: Vector, view: &View) {
-        if !matches!(self.state.phase.stage(), Stage::SetAside(_)) {
-            if self.state.phase.go_on_seeking(true, view) < SUPPLY_TIME {
-                return;
-            }
-            tracing::error!(
-                "this datastore and the other replicas each have writes that the other side lacks, and they cannot be merged; \
-                 the datastore stays as it is until you run `dynomite admin resolve` at a node whose keys must stay"
-            );
-        }
-        self.state.phase.enter(Stage::SetAside(history));
     }
 
     /// No replica is complete. This one begins a cluster, or becomes the source because no other one has better data.

@@ -15,7 +15,6 @@ use crate::repair::resync::ResyncCause;
 use crate::replica::Replica;
 use crate::state::ReplicaState;
 use crate::transport::message::Content;
-use crate::transport::view::View;
 
 /// Until its oldest entry is so old, a full log only slows its writers down.
 pub const OVERFLOW_AFTER: Duration = Duration::from_secs(2);
@@ -79,46 +78,27 @@ impl Replica {
             self.state.log.reduced.on_stable(&checkpoint.everywhere, self.state.log.store.floor());
         }
         let oldest = self.state.log.waiting_since(self.state.log.floor());
-        if !self.overflows(cx) {
+        if !self.state.log.overflows(self.feed.paces_fetches(), cx) {
             return;
         }
         if oldest.is_some_and(|since| cx.now.since(since) >= OVERFLOW_AFTER) {
-            self.overflow(&self.state.log.logged().clone(), cx);
-        } else if let Some(stable) = self.stable_without_absent(cx) {
+            return self.overflow(&self.state.log.logged().clone(), cx);
+        }
+        let mut stable = self.markers.stored().clone();
+        stable.meet(&self.state.applied);
+        self.repair.hold_back(&mut stable);
+        if let Some(stable) = self.state.stable_without_absent(stable, cx) {
             self.overflow(&stable, cx);
         }
     }
 
-    /// A replica that fetches entries limits them itself.
-    fn overflows(&self, view: &View) -> bool {
-        self.state.log.memory() > view.bytes_max && !(self.state.log.reduced.is_active() && self.feed.paces_fetches())
-    }
-
     /// Other replicas may go on to take writes, so at the limit this one drops the same entries.
     fn follow_floors(&mut self, cx: &mut Context) {
-        if self.overflows(cx) {
+        if self.state.log.overflows(self.feed.paces_fetches(), cx) {
             let mut dropped = Vector::default();
             cx.reachable().for_each(|(_, report)| dropped.join(&report.floor));
             self.overflow(&dropped, cx);
         }
-    }
-
-    /// If a replica is down and needs a rebuild already, returns the entries that no other replica needs.
-    fn stable_without_absent(&self, view: &View) -> Option<Vector> {
-        let (mut stable, mut has_absent) = (self.markers.stored().clone(), false);
-        stable.meet(&self.state.applied);
-        self.repair.hold_back(&mut stable);
-        for member in view.others() {
-            let report = view.peers.last_report(member.id);
-            if !view.peers.is_reachable(member.id, view.now)
-                && report.is_none_or(|one| !one.logged.includes(self.state.log.floor()))
-            {
-                has_absent = true;
-            } else {
-                stable.meet(&report.filter(|one| self.state.applied.includes(&one.applied))?.applied);
-            }
-        }
-        has_absent.then_some(stable)
     }
 
     fn overflow(&mut self, at_most: &Vector, cx: &mut Context) {
