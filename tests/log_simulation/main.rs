@@ -51,6 +51,8 @@ mod lacking;
 #[cfg(test)]
 mod lives;
 mod losses;
+#[cfg(test)]
+mod lost_markers;
 mod memcached;
 mod model;
 mod network;

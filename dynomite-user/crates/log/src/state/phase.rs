@@ -271,6 +271,17 @@ impl Phase {
         }
     }
 
+    /// Returns how many of the entries up to `floor` the datastore counts as having. The loss of its marker must not raise that
+    /// number: a datastore that is half rebuilt would then be preferred to one that has all keys.
+    pub fn count_dropped(&self, floor: &Vector) -> u64 {
+        let dropped = floor.beyond(&Vector::default());
+        match self.content(floor) {
+            Content::Whole => dropped,
+            Content::Partial { entries, .. } => entries.min(dropped),
+            Content::Unknown => 0,
+        }
+    }
+
     /// Returns why the datastore must not be read in this phase.
     pub fn obstacle(&self) -> Option<&'static str> {
         Some(match &self.stage {

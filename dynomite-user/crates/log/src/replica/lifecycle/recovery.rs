@@ -222,6 +222,7 @@ impl Replica {
             return 0;
         };
         let is_first_answer = !self.session.has_answered();
+        let had_dropped = self.state.phase.count_dropped(self.state.log.floor());
         self.markers.on_read(Value::of(position).text());
         self.state.eviction.read_policy(info, &mut cx.view);
         self.executor.limits.on_configuration(limits);
@@ -293,7 +294,7 @@ impl Replica {
         let has_kept_keys =
             !unmarked.is_empty() && self.audit.flushes.has_suspects() && !self.audit.flushes.is_urgent();
         self.state.phase.set_survey(Survey {
-            unmarked_dropped: if has_kept_keys { self.state.log.floor().beyond(&Vector::default()) } else { 0 },
+            unmarked_dropped: if has_kept_keys { had_dropped } else { 0 },
             marker,
             last_keys,
             keys,
