@@ -58,6 +58,10 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 510_002_894, &[], &[]),
     // The only replica of a datacenter loses its last decisions in a power failure, and gets a write right after its start.
     (STABLE + 510_006_237, &[], &[]),
+    // One side removes the last field of a hash, and the other side extends the key and skips that removal.
+    (STABLE + 520_006_138, &[], &[]),
+    // One side overwrites a key and lets it expire, and the other side extends its own value and skips that overwrite.
+    (STABLE + 520_007_120, &[], &[]),
     // All markers are flushed between the execution of a decision and its commit, and its leader later becomes the source.
     (STABLE + 520_001_547, &[], &[]),
     // The only complete replica is flushed, and a decision follows at once.

@@ -10,7 +10,7 @@ use super::Repair;
 use super::absence::Absence;
 use super::key::{Cause, Causes, Facts, KeyRepair};
 use super::queue::Exit;
-use super::resolve::{Evidence, Extension, Local, Presence, Remote, Resolution, Uniqueness, resolve};
+use super::resolve::{Evidence, Extension, Local, Presence, Remote, Resolution, Skipped, Uniqueness, resolve};
 use crate::base::coverage::Branch;
 use crate::base::rules::{Rule, invariant};
 use crate::context::Context;
@@ -63,8 +63,7 @@ fn remote(image: &Image, state: &ReplicaState) -> Remote {
         trouble: image.trouble,
         presence: presence((image.dump.as_deref(), image.deadline), Absence::elsewhere(state)),
         extended_to: (image.extended_to != 0).then_some(image.extended_to),
-        has_stale_keys: false,
-        may_lack_overwrite: false,
+        skipped: Skipped::Nothing,
         ends_with: Some(image.ends_with),
     }
 }
@@ -130,16 +129,10 @@ impl Repair {
         self.drop_outdated(&mut images, &taken);
         let extended_since = self.extended_since(state, &taken, &images);
         let mut accepted = Vec::new();
-        // A reply does not name the stale keys, and the last report may be from before the sender's skip.
-        let has_merged =
-            |report: &ReplicaReport| !report.history.has_stale_keys && report.logged.includes(state.log.floor());
-        let may_have_skipped = !view.peers.last_report(from).is_some_and(has_merged);
-        let has_stale_keys = view.peers.last_report(from).is_some_and(|report| report.history.has_stale_keys);
         for image in images {
-            let may_lack_overwrite = may_have_skipped && self.has_reduced_overwrite(state, &image.key);
+            let skipped = self.skipped_by(view.peers.last_report(from), state, &image.key);
             let ends_with = taken.includes(state.log.floor()).then_some(image.ends_with);
-            let offer =
-                Evidence::Offer(Remote { has_stale_keys, may_lack_overwrite, ends_with, ..remote(&image, state) });
+            let offer = Evidence::Offer(Remote { skipped, ends_with, ..remote(&image, state) });
             match self.resolve(state, &image.key, offer, view) {
                 Resolution::TakeRemote => accepted.push(image),
                 Resolution::GiveWay { loses_writes } => {
@@ -164,10 +157,21 @@ impl Repair {
         self.fetcher.hold(accepted, taken, view.now);
     }
 
-    /// Returns true if the local value has an overwrite or a deletion whose entry has left the memory.
-    fn has_reduced_overwrite(&self, state: &ReplicaState, key: &[u8]) -> bool {
-        let is_overwritten = state.log.reduced.get(key).is_some_and(|written| written.overwritten.0 > 0);
-        is_overwritten && self.queue.stale().get(key).is_none()
+    /// Returns what the sender of this report may have skipped of a key. A reply does not name the stale keys.
+    fn skipped_by(&self, report: Option<&ReplicaReport>, state: &ReplicaState, key: &[u8]) -> Skipped {
+        let has_stale_keys = report.is_some_and(|report| report.history.has_stale_keys);
+        // The report may be from before the sender's skip.
+        let may_have_skipped = has_stale_keys || report.is_none_or(|report| !report.logged.includes(state.log.floor()));
+        // The stamps of a stale key include writes that this replica has skipped itself.
+        let has_overwrite = state.log.reduced.get(key).is_some_and(|written| written.overwritten.0 > 0)
+            && self.queue.stale().get(key).is_none();
+        if may_have_skipped && has_overwrite {
+            Skipped::Overwrite
+        } else if has_stale_keys {
+            Skipped::Updates
+        } else {
+            Skipped::Nothing
+        }
     }
 
     /// Returns the keys of these images that wait for the value after an extension which the sender did not have yet.

@@ -47,12 +47,18 @@ pub struct Remote {
     pub presence: Presence,
     /// The key may have expired there before an extension to this deadline arrived.
     pub extended_to: Option<u64>,
-    /// The sender has reported that it has skipped writes, so its value may lack those of the local one.
-    pub has_stale_keys: bool,
-    /// The sender may have skipped an overwrite or a deletion that the local value has.
-    pub may_lack_overwrite: bool,
+    pub skipped: Skipped,
     /// `None`: the value lacks entries that this log has dropped, so its stamp cannot be compared.
     pub ends_with: Option<u64>,
+}
+
+/// The writes of the local value that the sender may have skipped after a long outage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Skipped {
+    Nothing,
+    Updates,
+    /// An overwrite or a deletion is among them.
+    Overwrite,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,13 +170,17 @@ fn resolve_offer(local: &Local, remote: Remote) -> Resolution {
         None => Ordering::Equal,
     };
     // A value that has got an extension in time is better than one that has expired before it. If each has missed one, the
-    // life that lasts longer counts. Any value that ends by itself is better than none, unless a deletion explains that.
-    let is_in_time = remote.extended_to < local.extension.map(|extension| extension.deadline)
-        && (!remote.has_stale_keys || local.facts.contains(Facts::MISSING));
-    let has_survived = match remote.presence {
-        Presence::Missing(_) => false,
-        Presence::Expiring => is_in_time || local.facts.contains(Facts::MISSING) && !remote.may_lack_overwrite,
-        Presence::Lasting => is_in_time,
+    // life that lasts longer counts.
+    let is_in_time = remote.extended_to < local.extension.map(|extension| extension.deadline);
+    let is_missing = local.facts.contains(Facts::MISSING);
+    let has_survived = match (remote.presence, remote.skipped) {
+        // A value that was overwritten must not return.
+        (Presence::Missing(_), _) | (_, Skipped::Overwrite) => false,
+        // An update may have removed the last element, so only a late extension shows that the key has expired here.
+        (_, Skipped::Updates) => is_in_time && is_missing,
+        // Any value that ends by itself is better than none.
+        (Presence::Expiring, Skipped::Nothing) => is_in_time || is_missing,
+        (Presence::Lasting, Skipped::Nothing) => is_in_time,
     };
     match order {
         Ordering::Greater if local.staleness == Some(Staleness::Ahead) => {

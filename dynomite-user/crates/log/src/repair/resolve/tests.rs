@@ -56,16 +56,15 @@ fn remotes() -> Vec<Remote> {
         trouble: None,
         presence: Presence::Lasting,
         extended_to: None,
-        has_stale_keys: false,
-        may_lack_overwrite: false,
+        skipped: Skipped::Nothing,
         ends_with: None,
     };
     let troubles = [None, Some(Differs), Some(Unchecked), Some(Lacks), Some(Tainted)];
     let all = vary(vec![first], &troubles, |one, trouble| Remote { trouble, ..one });
     let all = vary(all, &PRESENCES[..4], |one, presence| Remote { presence, ..one });
     let all = vary(all, &[None, Some(1), Some(2)], |one, extended_to| Remote { extended_to, ..one });
-    let all = vary(all, &[false, true], |one, has_stale_keys| Remote { has_stale_keys, ..one });
-    let all = vary(all, &[false, true], |one, may_lack_overwrite| Remote { may_lack_overwrite, ..one });
+    let skips = [Skipped::Nothing, Skipped::Updates, Skipped::Overwrite];
+    let all = vary(all, &skips, |one, skipped| Remote { skipped, ..one });
     vary(all, &[None, Some(0), Some(2)], |one, ends_with| Remote { ends_with, ..one })
 }
 
@@ -87,8 +86,7 @@ fn two_replicas_never_both_give_way() {
         trouble: local.causes.trouble(),
         presence: *presence,
         extended_to: local.extension.map(|extension| extension.deadline),
-        has_stale_keys: false,
-        may_lack_overwrite: false,
+        skipped: Skipped::Nothing,
         ends_with: Some(local.ends_with),
     };
     for (at, one) in replicas.iter().enumerate() {
@@ -118,7 +116,11 @@ fn a_value_that_may_lack_a_deletion_does_not_bring_its_key_back() {
     let local = Local { causes: Causes::default().with(Cause::Remote), facts: Facts::MISSING, ..senders()[0] };
     let remote = Remote { trouble: Some(Trouble::Lacks), presence: Presence::Expiring, ..remotes()[0] };
     assert!(takes(&local, remote));
-    assert!(!takes(&local, Remote { may_lack_overwrite: true, ..remote }));
+    assert!(!takes(&local, Remote { skipped: Skipped::Updates, ..remote }));
+    assert!(!takes(&local, Remote { skipped: Skipped::Overwrite, ..remote }));
+    let expired = Local { extension: Some(Extension { deadline: 1, is_running: true }), ..local };
+    assert!(takes(&expired, Remote { skipped: Skipped::Updates, ..remote }));
+    assert!(!takes(&expired, Remote { skipped: Skipped::Overwrite, ..remote }));
 }
 
 #[test]
