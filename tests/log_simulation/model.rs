@@ -114,7 +114,12 @@ impl Request {
             && update.datacenter == self.datacenter
             && update.ended() >= self.began
             && update.began <= self.ended();
-        let millis = self.times_to_live().last().filter(|_| is_open && may_find)?;
+        if is_open && may_find { self.possible_deadline() } else { None }
+    }
+
+    /// Returns the deadline that this request sets, as a request that may take effect at any later time, or never.
+    pub fn possible_deadline(&self) -> Option<Request> {
+        let millis = self.times_to_live().last()?;
         Some(Request { commands: vec![vec!["PEXPIRE".to_owned(), millis.to_string()]], reply: None, ..self.clone() })
     }
 

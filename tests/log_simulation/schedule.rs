@@ -70,6 +70,8 @@ pub struct Run {
     pub losses: Losses,
     pub reports: Reports,
     pub injected: Vec<Injected>,
+    /// The nodes whose writes the operator has given up, and when.
+    given_up: Vec<(usize, u64)>,
     evicting_rack: Option<usize>,
     /// Most faults wait for a write in progress.
     aims_at_calls: bool,
@@ -182,7 +184,13 @@ impl Run {
             let has_gap = self.features.has(Feature::Overflow) || self.losses.has_lost_log_after_data();
             // Only the lost log could tell a void decision from the writes that a node has taken while it was alone.
             let is_mixed = self.timeline.has_been_alone(at) && self.world.may_have_wrong_keys(at);
-            let causes = self.losses.racks_of_episode() + usize::from(has_gap || is_mixed);
+            // A save from before the operator's rebuild has the writes of the earlier divergence.
+            let is_rolled_back = |(node, since): &(usize, u64)| {
+                let follows = |one: &Injected| one.node == at && one.at > *since;
+                *node == at && self.injected.iter().any(|one| one.fault == Fault::DatastoreRollback && follows(one))
+            };
+            let has_old_writes = self.given_up.iter().any(is_rolled_back);
+            let causes = self.losses.racks_of_episode() + usize::from(has_gap || is_mixed || has_old_writes);
             if causes < 2 && !has_had(Fault::RemoveRunning) && !has_had(Fault::FlushMarker) {
                 return Err(self.stuck(&format!("node {at} has diverged, although its log has all that it lacks")));
             }
@@ -190,6 +198,7 @@ impl Run {
                 tracing::info!("{} ms: the operator rebuilds node {at}", self.world.now);
                 self.losses.record(at, Lost { log: true, data: true }, &self.world);
                 self.timeline.on_loss(at);
+                self.given_up.push((at, self.world.now));
             }
         }
         Ok(())

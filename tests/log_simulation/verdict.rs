@@ -305,6 +305,9 @@ impl KeyCase<'_> {
             let meets = |one: &Request| one.level >= Level::Quorum && (one.began..=one.ended()).contains(&at);
             if !is_calm || history.iter().any(meets) || losses.is_only_rack(rack) || losses.has_any_since(at) {
                 (may_vanish, rules) = (true, Rules::Conflicts);
+                // An update gives the key that it creates after an eviction the deadline that its origin has found.
+                let earlier = history.iter().filter(|request| request.began <= at);
+                history.extend(earlier.filter_map(Request::possible_deadline).collect::<Vec<_>>());
             }
         }
         if rules == Rules::Conflicts {

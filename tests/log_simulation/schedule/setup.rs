@@ -82,6 +82,7 @@ pub fn play(seed: u64, focus: Focus<'_>) -> Verdict {
         losses: Losses::new(racks),
         reports: Reports::default(),
         injected: Vec::new(),
+        given_up: Vec::new(),
         evicting_rack: None,
         aims_at_calls: is_cache && seed % 4 < 2,
         fault_random: (seed & STABLE_FAULTS != 0).then(|| wide_random.fork()),
