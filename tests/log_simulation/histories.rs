@@ -7,7 +7,7 @@ use dynomite_tests::resp::words;
 
 use crate::datastore::OWN_DATABASE;
 use crate::host::Restored;
-use crate::shards::{ask, keys};
+use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
 pub const QUORUM: &str = "DYNO_CONFIG:CONN_CONSISTENCY dc_quorum";
@@ -231,6 +231,25 @@ fn restarts_among_running_replicas_do_not_lengthen_the_entries() {
         }
         assert_eq!(sizes[1..], [sizes[1]; 3], "without a directory: {is_memory_only}");
     }
+}
+
+#[test]
+fn a_flushed_datastore_with_unlogged_writes_deletes_no_key_elsewhere() {
+    let mut world = cluster(&[3], true);
+    assert_eq!(ask(&mut world, 0, 0, "MSET a 1 b 1 c 1 d 1"), "+OK\r\n");
+    world.run(1500);
+    isolate(&mut world, 2);
+    world.flush_datastore(2, Some(0));
+    for _ in 0..2 {
+        world.send(2, 2, &words("SET own 1"));
+        world.run(20);
+        assert_eq!(replies(&mut world, 2), "+OK\r\n");
+    }
+    world.kill(2, true);
+    world.run(2500);
+    world.cuts.clear();
+    world.start(2);
+    assert_eq!(keys(&mut world), ["a", "b", "c", "d", "own"]);
 }
 
 #[test]

@@ -62,6 +62,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 520_006_138, &[], &[]),
     // One side overwrites a key and lets it expire, and the other side extends its own value and skips that overwrite.
     (STABLE + 520_007_120, &[], &[]),
+    // A datastore is flushed and takes writes that no other replica gets, and then its node loses its log.
+    (STABLE + 520_002_575, &[], &[]),
     // All markers are flushed between the execution of a decision and its commit, and its leader later becomes the source.
     (STABLE + 520_001_547, &[], &[]),
     // The only complete replica is flushed, and a decision follows at once.
@@ -78,7 +80,7 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE_FAULTS + WITH_DATABASES + FIRST_WITH_CHANGES + 720_000_400, &[], &[]),
     (STABLE + FIRST_WITH_CHANGES + 9, &[JoinEverywhere, DiskLost, Kill, Isolate, Start], &[Branch::UnknownHolder]),
     (STABLE + 1, &[Kill, Stop, Start, Start, Isolate, LostConnection], &[Branch::SilentSource]),
-    (STABLE + 26, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
+    (STABLE + 23, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
 ];
 
 #[track_caller]

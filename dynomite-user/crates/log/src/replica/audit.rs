@@ -186,7 +186,11 @@ impl Audit {
     }
 
     /// Returns true while a key that the datastore lacks may be a lost one.
-    pub fn doubts_absence(&self) -> bool {
+    pub fn doubts_absence(&self, phase: &Phase) -> bool {
+        if phase.is_rebuilding() {
+            // No check runs yet. A rebuild that keeps unlogged writes would take each flushed key for a deletion.
+            return self.flushes.has_suspects();
+        }
         let doubts = |check: &Check| check.own.is_new || check.own.has_fallen() || check.follows_flush;
         self.awaits_witness || self.check.as_ref().is_some_and(doubts)
     }
