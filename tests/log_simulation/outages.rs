@@ -104,6 +104,21 @@ fn partitioned(disk_factor: u64) -> World {
 }
 
 #[test]
+fn a_removed_value_returns_by_an_extension_of_the_other_side_only_with_a_report() {
+    for (racks, removal) in [&[1, 1], &[3, 3]].into_iter().flat_map(|racks| [(racks, "HDEL k f"), (racks, "DEL k")]) {
+        let (mut world, other) = (start(racks, SMALL_DISK), racks[0]);
+        assert_eq!(ask(&mut world, 0, 0, "HSET k f old;EXPIRE k 7"), ":1\r\n:1\r\n");
+        cut(&mut world, other);
+        assert_eq!(ask(&mut world, 0, 0, removal), ":1\r\n");
+        assert_eq!(ask(&mut world, other, other, "EXPIRE k 900"), ":1\r\n");
+        overflow(&mut world, 0);
+        world.cuts.clear();
+        let has_returned = keys(&mut world).contains(&"k".to_owned());
+        assert!(!has_returned || lost(&world) > 0, "{removal} in {racks:?}");
+    }
+}
+
+#[test]
 fn two_datacenters_merge_the_entries_in_their_files_without_a_loss() {
     let mut world = partitioned(LARGE_DISK);
     assert!(serves_while_catching_up(&mut world, &[0, 2, 3, 5], "dc_quorum"));

@@ -100,7 +100,7 @@ pub enum Stamps {
 pub enum Resolution {
     /// The key gets the remote value, and with it the remote trouble.
     TakeRemote,
-    /// The remote value counts as right, because it ends with the later write.
+    /// The remote value counts as right, because it ends with the later write or has outlived the local one.
     GiveWay {
         loses_writes: bool,
     },
@@ -187,6 +187,8 @@ fn resolve_offer(local: &Local, remote: Remote) -> Resolution {
             Resolution::GiveWay { loses_writes: local.ends_with > 0 }
         }
         Ordering::Less => Resolution::Prevail,
+        // That value would come back to its sender as the right one, and the sender would report nothing.
+        _ if has_survived && remote.skipped == Skipped::Updates => Resolution::GiveWay { loses_writes: true },
         _ if has_survived => Resolution::TakeRemote,
         _ => Resolution::AskNext,
     }

@@ -119,7 +119,8 @@ fn a_value_that_may_lack_a_deletion_does_not_bring_its_key_back() {
     assert!(!takes(&local, Remote { skipped: Skipped::Updates, ..remote }));
     assert!(!takes(&local, Remote { skipped: Skipped::Overwrite, ..remote }));
     let expired = Local { extension: Some(Extension { deadline: 1, is_running: true }), ..local };
-    assert!(takes(&expired, Remote { skipped: Skipped::Updates, ..remote }));
+    let offer = Evidence::Offer(Remote { skipped: Skipped::Updates, ..remote });
+    assert_eq!(resolve(&expired, offer), Resolution::GiveWay { loses_writes: true });
     assert!(!takes(&expired, Remote { skipped: Skipped::Overwrite, ..remote }));
 }
 
