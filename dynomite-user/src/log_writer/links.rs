@@ -139,8 +139,9 @@ impl Links {
             // This process may have been stopped itself.
             self.on_event(index, false, writer, now);
             let Some(link) = self.links.get(index).filter(|link| self.is_silent(link, writer, now)) else { continue };
-            if link.peer.is_some() {
-                tracing::info!("a link of the log is closed: the other node has been silent for {SILENCE_MAX:?}");
+            if let Some(peer) = link.peer {
+                let name = writer.name_of(peer);
+                tracing::info!("a link of the log is closed, because {name} has been silent for {SILENCE_MAX:?}");
             } else if link.pipe.is_connected()
                 && let Some(dials) = link.dialled.and_then(|id| self.dials.get_mut(&id))
             {

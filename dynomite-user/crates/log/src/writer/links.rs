@@ -75,6 +75,10 @@ impl Writer {
         asked.chain(self.cx.ring.rack().iter().copied()).filter(|id| *id != self.cx.id).collect()
     }
 
+    pub fn name_of(&self, id: NodeId) -> &str {
+        self.cx.ring.name(id)
+    }
+
     /// Returns true if the node wants a link to this one, too.
     pub fn is_replica(&self, id: NodeId) -> bool {
         self.replicas().any(|(_, cx)| cx.members.is_owner(id) && cx.members.is_owner(cx.id))
