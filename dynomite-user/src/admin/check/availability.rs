@@ -73,16 +73,22 @@ fn serves(replicas: &[&MemberRow]) -> bool {
             let executes = is_readable && log.state_code == LogCode::Ready || log.state_code == LogCode::Behind;
             let serves_itself = executes && (has_leader || !needs_quorum);
             // The leader of a range that moves may be its previous owner.
-            if !log.full && (serves_itself || replica.is_copying() && has_leader) {
+            if !log.full && !is_out_of_memory(replica) && (serves_itself || replica.is_copying() && has_leader) {
                 return true;
             }
         } else {
             // A replica that copies its range does not count toward quorums.
             voters += usize::from(is_readable || !replica.is_copying());
-            readable += usize::from(is_readable);
+            readable += usize::from(is_readable && !is_out_of_memory(replica));
         }
     }
     if needs_quorum { 2 * readable > voters } else { readable > 0 }
+}
+
+/// Such a datastore refuses most writes.
+fn is_out_of_memory(member: &MemberRow) -> bool {
+    let datastore = member.report.as_ref().and_then(|report| report.datastore.as_ref());
+    datastore.is_some_and(|one| !one.evicts && (1..=one.memory_bytes).contains(&one.memory_bytes_max))
 }
 
 fn log_of(member: &MemberRow) -> Option<&LogStatus> {
@@ -171,6 +177,18 @@ mod tests {
         assert_eq!(in_state(LogCode::NotReady).unwrap(), "All keys are served, but not by dc2.");
         let cut_off = with_log(|member| member.report = None);
         assert_eq!(cut_off.unwrap(), "All keys are served. No node of dc2 answers the check.");
+    }
+
+    #[test]
+    fn a_datastore_that_is_out_of_memory_does_not_serve() {
+        let with_limit = |memory_bytes_max, evicts| {
+            let datastore = Datastore { memory_bytes: 100, memory_bytes_max, evicts, ..Datastore::default() };
+            with_log(|member| report(member).datastore = Some(datastore)).unwrap()
+        };
+        assert_eq!(with_limit(100, false), "All keys are served, but not by dc2.");
+        for (limit, evicts) in [(100, true), (101, false), (0, false)] {
+            assert_eq!(with_limit(limit, evicts), "All keys are served.");
+        }
     }
 
     #[test]

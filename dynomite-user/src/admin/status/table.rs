@@ -167,7 +167,7 @@ impl LogStatus {
             _ => format!("leader {leader}"),
         };
         let newer = if version_max > version {
-            format!(" ({version_max} when all members run and read it)")
+            format!(" ({version_max} when all members run and read it, and their replaced processes have exited)")
         } else {
             String::new()
         };
