@@ -108,8 +108,9 @@ fn warn_of_shards(plan: &Plan, before: Option<&Plan>) {
     if !plan.has_memcached()
         && let Some(PlannedNode { datacenter, rack, .. }) = plan.nodes.iter().find(is_newly_divided)
     {
+        let change = if before.is_some() { "gets a second node" } else { "has several nodes" };
         say!(
-            "Warning: {datacenter}/{rack} gets a second node, which divides the keys of the whole cluster into shards. \
+            "Warning: {datacenter}/{rack} {change}, which divides the keys of the whole cluster into shards. \
              Transactions, scripts and commands such as RENAME can then fail, unless their keys have a common hash \
              tag: see docs/commands.md."
         );
