@@ -8,5 +8,5 @@ dyn_o_mite:
   servers:
   - redis:6379:1
   tokens: 0
-  # Which replicas have missed writes.
+  # The log and the members.
   state_directory: /var/lib/dynomite
