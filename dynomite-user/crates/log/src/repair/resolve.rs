@@ -187,7 +187,7 @@ fn resolve_offer(local: &Local, remote: Remote) -> Resolution {
             Resolution::GiveWay { loses_writes: local.ends_with > 0 }
         }
         Ordering::Less => Resolution::Prevail,
-        // That value would come back to its sender as the right one, and the sender would report nothing.
+        // The sender would otherwise get its own value back as the right one, and no replica would report the skipped writes.
         _ if has_survived && remote.skipped == Skipped::Updates => Resolution::GiveWay { loses_writes: true },
         _ if has_survived => Resolution::TakeRemote,
         _ => Resolution::AskNext,

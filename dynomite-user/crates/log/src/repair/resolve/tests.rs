@@ -1,6 +1,6 @@
 //! Enumerates the inputs of `resolve`.
 
-use super::{Evidence, Extension, Local, Presence, Remote, Resolution, Stamps, Uniqueness, resolve};
+use super::{Evidence, Extension, Local, Presence, Remote, Resolution, Skipped, Stamps, Uniqueness, resolve};
 use crate::model::trouble::Trouble;
 use crate::repair::absence::Absence;
 use crate::repair::key::{Cause, Causes, Facts};
