@@ -41,6 +41,8 @@ mod extensions;
 mod faults;
 mod features;
 #[cfg(test)]
+mod hidden_flushes;
+#[cfg(test)]
 mod histories;
 mod host;
 #[cfg(test)]
@@ -51,8 +53,6 @@ mod lacking;
 #[cfg(test)]
 mod lives;
 mod losses;
-#[cfg(test)]
-mod lost_markers;
 mod memcached;
 mod model;
 mod network;

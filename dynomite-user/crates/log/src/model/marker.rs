@@ -53,7 +53,7 @@ pub struct Author {
 pub struct FlushNote {
     /// The datastore's count of flushes. `None`: it does not tell.
     pub count: Option<u64>,
-    /// The largest database, and the number of binary digits of its size, which seldom changes.
+    /// The largest database, and the number of binary digits of its size, which seldom changes. Only release 0.3.0 reads it.
     pub largest: (u8, u8),
     /// A flush has been noticed, and is not compared with the other replicas yet.
     pub is_suspect: bool,

@@ -36,7 +36,7 @@ pub struct OutsideFlushes {
     /// The datastore's count of flushes at the last INFO, and those of this replica since. `None`: it does not tell.
     expected: Option<u64>,
     sizes: [Size; Database::COUNT_MAX as usize],
-    /// A rebuild has written keys since the last INFO, so the sizes cannot show what a flush has deleted.
+    /// A rebuild or the previous process has written keys since the last INFO, so the sizes cannot show what a flush has deleted.
     is_refilled: bool,
     /// The term of the last decision that has read a size.
     term: Option<Term>,
@@ -47,8 +47,8 @@ pub struct OutsideFlushes {
 #[derive(Clone, Copy, Default)]
 struct Size {
     keys: u64,
-    /// A batch has written to some database since.
-    is_outdated: bool,
+    /// About the most keys that batches may have created since, in any database.
+    written: u64,
 }
 
 #[derive(Clone, Default)]
@@ -97,7 +97,12 @@ impl Size {
 
     /// An empty database may have got keys since the last count, and lost them again.
     fn may_be_flushed(self, keys: u64) -> bool {
-        self.has_fallen_to(keys) || keys == 0 && self.is_outdated
+        self.has_fallen_to(keys) || keys == 0 && self.written > 0
+    }
+
+    /// Returns true if the writes since the last count may have created all these keys after a flush.
+    fn may_be_refilled(self, keys: u64) -> bool {
+        (1..=self.written).contains(&keys)
     }
 }
 
@@ -140,7 +145,7 @@ impl OutsideFlushes {
             for number in 0..databases.count {
                 let (before, keys) = (self.sizes[usize::from(number)], sizes[usize::from(number)].keys);
                 // An empty database may only be unused, so it stops the service only if it had keys.
-                let has_fallen = is_refilled || before.has_fallen_to(keys);
+                let has_fallen = is_refilled || before.has_fallen_to(keys) || before.may_be_refilled(keys);
                 // A datastore that has evicted keys lacks some in any case, so only its sizes show which database to compare.
                 if has_fallen || !has_evicted || before.may_be_flushed(keys) {
                     self.suspect(number, has_fallen);
@@ -161,11 +166,9 @@ impl OutsideFlushes {
     }
 
     /// Goes on from the marker of the previous process. Call it before the first `read`.
-    pub fn recall(&mut self, FlushNote { count, largest: (database, digits), is_suspect }: FlushNote, view: &View) {
+    pub fn recall(&mut self, FlushNote { count, is_suspect, .. }: FlushNote, view: &View) {
         self.expected = count;
-        if let Some(size) = self.sizes.get_mut(usize::from(database)).filter(|_| (1..=64).contains(&digits)) {
-            size.keys = 1 << (digits - 1);
-        }
+        self.is_refilled = true;
         if is_suspect {
             for number in 0..view.settings.databases.count {
                 self.suspect(number, true);
@@ -311,10 +314,12 @@ impl Audit {
         let later = check.own - check.before_info;
         flushes.expected = check.counted.flatten().or(flushes.expected.map(|expected| expected.saturating_add(later)));
         for (database, keys) in check.sizes.iter().filter_map(|(database, _, keys)| Some((*database, (*keys)?))) {
-            flushes.sizes[usize::from(database)] = Size { keys, is_outdated: false };
+            flushes.sizes[usize::from(database)] = Size { keys, written: 0 };
         }
         if flight.has_writes || !flight.steps.is_empty() {
-            flushes.sizes.iter_mut().for_each(|size| size.is_outdated = true);
+            for size in &mut flushes.sizes {
+                size.written += flight.steps.len().max(flight.batch.count()) as u64;
+            }
         }
         if state.phase.is_rebuilding() && !flight.steps.is_empty() && Rule::FlushedRebuild.holds() {
             flushes.is_refilled = true;

@@ -1,0 +1,75 @@
+//! Direct flushes of a datastore that a later event hides.
+
+use dynomite_tests::resp::words;
+
+use crate::datastore::OWN_DATABASE;
+use crate::histories::{QUORUM, cluster, isolate, status, values};
+use crate::shards::{ask, replies};
+
+#[test]
+fn a_datastore_that_is_half_rebuilt_does_not_become_the_source_by_losing_its_marker() {
+    for (flushed, writes) in [0, 1].into_iter().flat_map(|at| (50..56).map(move |writes| (at, writes))) {
+        let mut world = cluster(&[2], false);
+        // The two logs drop these entries at different times.
+        for key in 0..writes {
+            assert_eq!(ask(&mut world, 1 - flushed, 0, &format!("SET k{key} 1")), "+OK\r\n");
+            world.run(50);
+        }
+        world.flush_datastore(flushed, Some(0));
+        let flushed_at = world.now;
+        while !status(&world, flushed).is_rebuilding {
+            assert!(world.now < flushed_at + 5000, "the flush is noticed");
+            world.step();
+        }
+        isolate(&mut world, flushed);
+        let millis = world.wall_millis(flushed);
+        world.nodes[flushed].datastore.ask(&[b"SET", b"k1", b"1"], millis);
+        world.run(1500);
+        for at in 0..2 {
+            world.flush_datastore(at, Some(OWN_DATABASE));
+        }
+        world.run(1500);
+        world.cuts.clear();
+        world.run(5000);
+        assert_eq!(values(&mut world, "k0"), ["1", "1"], "node {flushed} is flushed after {writes} writes");
+    }
+}
+
+#[test]
+fn a_flushed_follower_whose_keys_are_mostly_written_again_resets_no_counter_as_the_leader() {
+    for restarts in [false, true] {
+        let mut world = cluster(&[3], false);
+        let leader = world.leader().unwrap();
+        let (flushed, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let increments: Vec<String> = (0..30).map(|key| format!("INCR n{key}")).collect();
+        ask(&mut world, leader, 0, &format!("{QUORUM};MSET idle 1 unused 1;{}", increments.join(";")));
+        world.run(2500);
+        world.flush_datastore(flushed, Some(0));
+        world.send(leader, 0, &increments.iter().flat_map(|line| words(line)).collect::<Vec<u8>>());
+        world.run(30);
+        assert_eq!(replies(&mut world, 0), ":2\r\n".repeat(30));
+        // The third replica can vote, but cannot show its keys.
+        world.nodes[other].is_datastore_up = false;
+        world.disconnect(other);
+        if restarts {
+            world.kill(flushed, true);
+        } else {
+            world.nodes[leader].is_datastore_up = false;
+            world.disconnect(leader);
+            world.run(1500);
+        }
+        world.kill(leader, true);
+        world.start(flushed);
+        world.run(3000);
+        world.send(flushed, 1, &[words(QUORUM), words("GET n0")].concat());
+        world.run(6000);
+        let reply = replies(&mut world, 1);
+        assert!(reply.starts_with("+OK\r\n-"), "{reply:?}, after a restart: {restarts}");
+        for at in [leader, other] {
+            world.nodes[at].is_datastore_up = true;
+            world.start(at);
+        }
+        world.run(5000);
+        assert_eq!(values(&mut world, "n0"), ["2"; 3]);
+    }
+}
