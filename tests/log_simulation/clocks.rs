@@ -247,6 +247,18 @@ fn the_clock_of_a_datastore_counts_as_that_of_its_node() {
 }
 
 #[test]
+fn the_correction_of_a_host_whose_datastore_has_had_the_right_time_causes_no_rebuild() {
+    let mut world = cluster(&[2], false);
+    let rebuilds = status(&world, 0).counts.rebuilds;
+    for error in [-3_600_000, 0] {
+        world.nodes[0].jump = error;
+        world.nodes[0].datastore.clock_error = -error;
+        world.run(3000);
+    }
+    assert_eq!(status(&world, 0).counts.rebuilds, rebuilds);
+}
+
+#[test]
 fn a_process_that_starts_with_a_wrong_clock_is_never_ready() {
     let mut world = cluster(&[3], false);
     world.kill(2, true);

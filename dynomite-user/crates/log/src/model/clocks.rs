@@ -73,7 +73,8 @@ pub struct Clocks {
     peers: BTreeMap<NodeId, Peer>,
     /// This node's epoch.
     own: i64,
-    /// The datastore's clock is so far ahead of the host's.
+    /// The epoch of the host's clock, and how far the datastore's clock is ahead of that one.
+    host: i64,
     datastore_ahead: i64,
     /// A majority of the replicas has no earlier clock than the first sample, and one has no later clock than the second.
     majority: Option<(Sample, Sample)>,
@@ -124,8 +125,15 @@ impl Clocks {
         has_changed
     }
 
+    /// Takes a reading of the host's clock, and returns the time of the datastore's.
     #[inline]
-    pub fn of_datastore(&self, host_micros: u64) -> u64 {
+    pub fn follow_host(&mut self, now: Moment, host_micros: u64) -> u64 {
+        let before = std::mem::replace(&mut self.host, epoch(host_micros, now));
+        // A datastore with another time has a clock of its own. If that seemed to jump, too, a correction of the host's
+        // clock would put it ahead, and the datastore would be rebuilt.
+        if self.datastore_ahead != 0 && before.abs_diff(self.host) >= STEP_MICROS {
+            self.set_datastore_ahead(self.datastore_ahead.saturating_add(before).saturating_sub(self.host));
+        }
         host_micros.saturating_add_signed(self.datastore_ahead)
     }
 
@@ -133,9 +141,12 @@ impl Clocks {
     pub fn on_datastore_time(&mut self, micros: u64, asked: (Moment, u64), now: Moment) {
         if epoch(asked.1, asked.0).abs_diff(self.own) < STEP_MICROS {
             let host = self.own.saturating_sub(self.datastore_ahead);
-            let ahead = host.clamp(epoch(micros, now), epoch(micros, asked.0)).saturating_sub(host);
-            self.datastore_ahead = if ahead.saturating_abs() < DATASTORE_MICROS_MIN { 0 } else { ahead };
+            self.set_datastore_ahead(host.clamp(epoch(micros, now), epoch(micros, asked.0)).saturating_sub(host));
         }
+    }
+
+    fn set_datastore_ahead(&mut self, micros: i64) {
+        self.datastore_ahead = if micros.saturating_abs() < DATASTORE_MICROS_MIN { 0 } else { micros };
     }
 
     pub fn reading_for(&self, to: NodeId, now: Moment, wall_micros: u64) -> Reading {

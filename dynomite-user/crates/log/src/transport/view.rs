@@ -107,7 +107,7 @@ impl View {
     /// Returns true if the clock has become wrong or right, or has returned from the future.
     #[inline]
     pub fn set_time(&mut self, now: Moment, wall_micros: u64) -> bool {
-        (self.now, self.wall_micros) = (now, self.clocks.of_datastore(wall_micros));
+        (self.now, self.wall_micros) = (now, self.clocks.follow_host(now, wall_micros));
         self.clocks.set_time(now, self.wall_micros) || self.clocks.was_ahead(self.wall_micros)
     }
 
