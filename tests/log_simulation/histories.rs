@@ -253,6 +253,24 @@ fn a_flushed_datastore_with_unlogged_writes_deletes_no_key_elsewhere() {
 }
 
 #[test]
+fn a_node_that_has_lost_its_log_is_not_rebuilt_from_a_replica_that_has_only_skipped_its_writes() {
+    for delay in [0, 5000] {
+        let mut world = cluster(&[3], true);
+        stop(&mut world, 0);
+        assert_eq!(ask(&mut world, 1, 1, &format!("{QUORUM};SET k 1")), "+OK\r\n+OK\r\n");
+        overflow(&mut world, 1);
+        world.kill(1, true);
+        world.empty_datastore(2);
+        world.start(0);
+        world.run(delay);
+        world.start(1);
+        world.run(8000);
+        assert_eq!(values(&mut world, "k"), ["1"; 3], "the node starts after {delay} ms");
+        assert_eq!(status(&world, 0).loss.entries, 0);
+    }
+}
+
+#[test]
 fn a_flush_of_all_markers_repeats_no_write() {
     for is_busy in [false, true] {
         let mut world = cluster(&[3], false);

@@ -20,6 +20,7 @@ use crate::model::effect::{ABSENT, Effect, integer};
 use crate::model::position::{NodeId, Vector};
 use crate::model::trouble::Trouble;
 use crate::state::ReplicaState;
+use crate::state::phase::SUPPLY_TIME;
 use crate::transport::message::{Content, Image, ReplicaReport};
 use crate::transport::view::View;
 
@@ -358,8 +359,11 @@ impl Repair {
             }
             let others = if is_extended { &all } else { &complete };
             if others.iter().all(|id| attempts.tried.contains(id)) {
-                let has_time = attempts.yields_since.is_none_or(|since| view.now.since(since) < YIELD_TIME);
-                exhausted.push((key.clone(), has_time && !others.is_empty()));
+                // An incomplete replica may have the skipped writes, and then becomes the source.
+                let awaits_source = repair.staleness.is_some() && complete.len() < all.len();
+                let time = if awaits_source { YIELD_TIME + SUPPLY_TIME } else { YIELD_TIME };
+                let has_time = attempts.yields_since.is_none_or(|since| view.now.since(since) < time);
+                exhausted.push((key.clone(), has_time && (awaits_source || !others.is_empty())));
             }
         }
         exhausted

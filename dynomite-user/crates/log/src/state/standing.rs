@@ -114,8 +114,13 @@ impl ReplicaState {
         let mut lost = history::beyond(&own, self.log.logged());
         view.sources()
             .for_each(|(_, report)| lost = lost.filtered(|origin, last| report.history.parent.get(origin) < last));
+        let is_sound = uncommitted != Uncommitted::MayBeVoid && !marker.author.is_some_and(|one| one.has_wrong_keys);
+        let has_gap = !history::includes(&own, self.log.floor());
         if lost.is_empty() {
-            return Standing::Included;
+            // The history of a source includes the entries that it has skipped, but only this datastore may have their values.
+            let has_only_values = view.sources().all(|(_, report)| report.history.has_stale_keys);
+            let is_intact = self.identity.is_unused() && is_sound && !has_gap && !view.settings.has_memcached();
+            return if has_only_values && is_intact { Standing::Ahead } else { Standing::Included };
         }
         let author = marker.author.filter(|author| author.node == view.id);
         // The only replica of a datacenter is the author of its decisions, too.
@@ -127,8 +132,6 @@ impl ReplicaState {
         let is_one_batch =
             are_own && lost.beyond(self.log.logged()) == 1 && lost.iter().all(|(one, _)| is_last_batch(one));
         let keys = self.phase.survey().last_keys.clone().filter(|_| is_one_batch);
-        let is_sound = uncommitted != Uncommitted::MayBeVoid && !marker.author.is_some_and(|one| one.has_wrong_keys);
-        let has_gap = !history::includes(&own, self.log.floor());
         match () {
             () if view.settings.has_memcached() && self.is_of_another_cluster(marker, view) => Standing::Included,
             () if self.is_of_another_cluster(marker, view) => Standing::Diverged(marker.reached()),
