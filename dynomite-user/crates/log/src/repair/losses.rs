@@ -54,8 +54,8 @@ impl Losses {
         })
     }
 
-    /// An extension has found its key alive, so the key is not lost whatever other replicas lack.
-    pub fn on_extended(&mut self, key: &[u8], deadline: u64) {
+    /// An extension has found its key alive, or a later write has ended the key. So it is not lost whatever other replicas lack.
+    pub fn forget_extension(&mut self, key: &[u8], deadline: u64) {
         if !self.extensions.is_empty() {
             self.extensions.remove(&(Bytes::copy_from_slice(key), deadline));
         }

@@ -164,7 +164,7 @@ impl Applier<'_> {
                     copies.push(Restore { deadline, restore: effect, trouble: None, extended_to: None });
                 }
                 kind => {
-                    let key = effect.key.clone();
+                    let (key, extension) = (effect.key.clone(), effect.extension());
                     // The effect overwrites the key, or creates it. The probe shows if this datastore has it all the same.
                     let meets_unlogged = self.state.identity.may_have_newer(&key);
                     let is_creation = effect.head.probe == ABSENT && kind != Kind::FieldProbe && !meets_unlogged;
@@ -175,6 +175,11 @@ impl Applier<'_> {
                         Merged::unopposed(entry, effect)
                     };
                     merged.setting.is_remote = is_remote;
+                    // A later deadline has replaced this one and has passed, so the key is rightly missing.
+                    if let Some(deadline) = extension.filter(|_| merged.setting.has_ended && merged.effects.is_empty())
+                    {
+                        self.repair.losses.forget_extension(&key, deadline);
+                    }
                     // If concurrent writes have expired here, the next probe must find no key, so that another replica gives them.
                     let hides_expiry = merged.setting.has_ended && kind == Kind::Deadline && self.streams.is_new(entry);
                     if is_replaced

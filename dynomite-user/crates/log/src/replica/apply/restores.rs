@@ -125,7 +125,7 @@ impl Applier<'_> {
                 && Rule::Survivor.holds()
                 && let Some(extended_to) = extended_to
             {
-                self.repair.losses.on_extended(&key, extended_to);
+                self.repair.losses.forget_extension(&key, extended_to);
             }
             flight.push_insertions_of(&key);
             let bare = flight.batch.select_for(&key);

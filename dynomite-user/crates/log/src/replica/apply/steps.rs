@@ -128,7 +128,7 @@ impl Applier<'_> {
         if let Some(deadline) = extension {
             let is_alive = here == there && self.state.phase.is_whole() || here == FAR;
             if is_alive {
-                self.repair.losses.on_extended(key, deadline);
+                self.repair.losses.forget_extension(key, deadline);
             }
             // A concurrent change explains another deadline. The merge knows whether the key has expired in between.
             let is_explained = setting.is_concurrent && here != ABSENT && self.state.phase.is_whole();
