@@ -46,6 +46,20 @@ fn a_late_update_stays_out_of_a_next_life_that_has_a_deadline() {
     assert_eq!([0, 1].map(|at| ask(&mut world, at, at, "SMEMBERS k")), ["*1\r\n$4\r\nnext\r\n"; 2]);
 }
 
+#[test]
+fn an_update_of_a_value_that_the_other_side_has_replaced_and_let_expire_stays_out_of_the_next_life() {
+    let mut world = cluster(&[1, 1], false);
+    ask(&mut world, 1, 1, "SET k first PX 600000");
+    isolate(&mut world, 0);
+    ask(&mut world, 0, 0, "SET k second PX 10");
+    world.run(100);
+    ask(&mut world, 1, 1, "APPEND k late");
+    ask(&mut world, 0, 0, "APPEND k next");
+    world.cuts.clear();
+    keys(&mut world);
+    assert_eq!(values(&mut world, "k"), ["next"; 2]);
+}
+
 /// The same limiter as two commands. With `is_cut`, the datacenters do not reach each other for two of the four seconds.
 fn immortal_counters_of_two_commands(seed: u64, is_cut: bool) -> Vec<String> {
     let mut world = World::new(fastrand::Rng::with_seed(seed), &[2, 2]);

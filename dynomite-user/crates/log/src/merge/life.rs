@@ -233,9 +233,13 @@ impl Lives {
     /// Returns true if an update must be left out, because it would change the key's next life.
     pub fn is_over(&self, entry: &Entry, effect: &Effect, now: u64) -> bool {
         let own = || (self.created > entry.stamp()).then(|| set_behind(entry, effect)).flatten();
-        // An update before the change is in that life, also if the stamps run ahead of the deadline.
-        let precedes =
-            |last: &Change| Some(entry.millis()) < last.deadline || (entry.stamp()..self.created).contains(&last.stamp);
+        // An update before the change is in that life, also if the stamps run ahead of the deadline. So is an update that has
+        // found a deadline: the last change has replaced that one.
+        let precedes = |last: &Change| {
+            Some(entry.millis()) < last.deadline
+                || (entry.stamp()..self.created).contains(&last.stamp)
+                || found(effect).is_some() && last.stamp < self.created
+        };
         let later = self.unseen(entry).filter(precedes).and_then(|last| last.deadline).filter(|_| Rule::Life.holds());
         let is_extended =
             |deadline: u64| self.extended_at.is_some_and(|at| at <= deadline) && self.is_created_within_life(entry);
