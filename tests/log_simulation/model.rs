@@ -150,6 +150,11 @@ impl Request {
         self.commands.iter().filter_map(|words| commands::time_to_live(words))
     }
 
+    /// Returns true if the request has set a deadline that may pass by this time.
+    pub fn may_expire_by(&self, at: u64) -> bool {
+        self.times_to_live().any(|millis| self.began + millis <= at)
+    }
+
     /// Returns true if the request may have moved a short deadline into the future, or removed it.
     pub fn may_extend(&self) -> bool {
         self.commands.iter().any(|words| matches!(words[0].as_str(), "PERSIST" | "PEXPIRE"))

@@ -64,6 +64,14 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 520_007_120, &[], &[]),
     // A datastore is flushed and takes writes that no other replica gets, and then its node loses its log.
     (STABLE + 520_002_575, &[], &[]),
+    // The only datastore with some skipped writes belongs to a node that has lost its log.
+    (STABLE + 610_002_455, &[], &[]),
+    // A replay repeats an extension that a concurrent and shorter deadline has replaced.
+    (STABLE + 610_006_971, &[], &[]),
+    // An update has found a value that another datacenter has overwritten, let expire and created again.
+    (STABLE + 610_009_960, &[], &[]),
+    // A key is evicted, and is written within the last second before its deadline.
+    (STABLE + 610_009_999, &[], &[]),
     // All markers are flushed between the execution of a decision and its commit, and its leader later becomes the source.
     (STABLE + 520_001_547, &[], &[]),
     // The only complete replica is flushed, and a decision follows at once.

@@ -303,7 +303,13 @@ impl KeyCase<'_> {
             let is_calm = timeline.calm_since(last.saturating_add(SETTLING)).is_some_and(|since| since <= first);
             // As in one Redis, an eviction in the moment before a write comes first.
             let meets = |one: &Request| one.level >= Level::Quorum && (one.began..=one.ended()).contains(&at);
-            if !is_calm || history.iter().any(meets) || losses.is_only_rack(rack) || losses.has_any_since(at) {
+            // The other replicas cannot tell an eviction in a key's last second from an expiry by a faster clock.
+            let is_expiring = |one: &Request| {
+                let is_near = |earlier: &Request| earlier.began <= at && earlier.may_expire_by(one.ended() + 1000);
+                one.level == Level::One && one.reply.is_some() && one.began > at && history.iter().any(is_near)
+            };
+            let is_unprotected = history.iter().any(|one| meets(one) || is_expiring(one));
+            if !is_calm || is_unprotected || losses.is_only_rack(rack) || losses.has_any_since(at) {
                 (may_vanish, rules) = (true, Rules::Conflicts);
                 // An update gives the key that it creates after an eviction the deadline that its origin has found.
                 let earlier = history.iter().filter(|request| request.began <= at);
