@@ -220,6 +220,23 @@ fn an_entry_whose_id_is_taken_leaves_room_for_the_next_ones() {
 }
 
 #[test]
+fn a_void_entry_with_a_higher_id_keeps_no_later_entry_out_of_the_only_stream() {
+    let mut world = cluster(&[3], true);
+    let leader = world.leader().unwrap();
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
+    ask(&mut world, leader, 0, &format!("{QUORUM};XADD s 1 f first"));
+    world.run(2500);
+    isolate(&mut world, leader);
+    world.send(leader, 0, &words("XADD s 9 f void"));
+    world.run(2500);
+    assert_eq!(ask(&mut world, others[0], 1, &format!("{QUORUM};XADD s 5 f next")), "+OK\r\n$3\r\n5-0\r\n");
+    others.into_iter().for_each(|at| world.empty_datastore(at));
+    world.cuts.clear();
+    world.run(8000);
+    assert!(ask(&mut world, leader, 2, "XRANGE s 5 5").contains("next"));
+}
+
+#[test]
 fn the_image_of_an_unlogged_entry_of_a_stream_displaces_no_earlier_entry() {
     let [right, wrong] = with_and_without(Rule::ImageInsertion, || {
         let mut world = cluster(&[1, 1], false);

@@ -34,6 +34,7 @@ use crate::model::effect::streams::reads_next_entries;
 use crate::model::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED};
 use crate::model::entry::Entry;
 use crate::model::position::Vector;
+use crate::model::trouble::Trouble;
 use crate::repair::Repair;
 use crate::repair::copies::Restore;
 use crate::repair::key::{Cause, Facts};
@@ -367,7 +368,9 @@ impl Applier<'_> {
             let extension = effect.extension();
             flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting, extension });
         }
-        if effect.head.kind == Kind::StreamAdd && setting.is_concurrent {
+        // A void entry may have a higher id, and this value stays if no other replica has a better one.
+        let has_void_write = || self.state.phase.is_whole() && self.repair.queue.trouble(key) == Some(Trouble::Tainted);
+        if effect.head.kind == Kind::StreamAdd && (setting.is_concurrent || has_void_write()) {
             return flight.begin_insertion(effect, ending);
         }
         flight.within_life(key, ending, |flight| {
