@@ -259,6 +259,22 @@ fn the_correction_of_a_host_whose_datastore_has_had_the_right_time_causes_no_reb
 }
 
 #[test]
+fn the_only_complete_one_of_two_replicas_reports_a_loss_only_if_its_clock_was_over_five_seconds_ahead() {
+    for (lead, losses) in [(5000, 0), (7000, 1)] {
+        let mut world = cluster(&[2], true);
+        assert_eq!(ask(&mut world, 0, 0, "SET k 1"), "+OK\r\n");
+        world.run(2500);
+        world.empty_datastore(1);
+        world.nodes[1].datastore.is_refusing = true;
+        (world.nodes[0].jump, world.nodes[1].jump) = (lead, -5000);
+        world.run(3000);
+        (world.nodes[0].jump, world.nodes[1].jump) = (0, 0);
+        world.run(3000);
+        assert_eq!(status(&world, 0).loss.entries, losses, "a lead of {lead} ms");
+    }
+}
+
+#[test]
 fn a_process_that_starts_with_a_wrong_clock_is_never_ready() {
     let mut world = cluster(&[3], false);
     world.kill(2, true);

@@ -226,6 +226,11 @@ impl Clocks {
         has_expired_live_keys(self.ahead_until, wall_micros)
     }
 
+    /// The same for a lead above `DIFFERENCE_MAX`. One of two clocks also counts as ahead with less, if the other one is behind.
+    pub fn was_wrongly_ahead(&self, wall_micros: u64) -> bool {
+        self.ahead_until > wall_micros.saturating_add_signed(WRONG_MICROS) / 1_000_000
+    }
+
     /// The datastore gets all keys again.
     pub fn forget_was_ahead(&mut self) {
         self.ahead_until = 0;

@@ -60,7 +60,7 @@ impl Replica {
         };
         if cx.sources().any(|(member, report)| cx.clocks.is_right(member.id) && !was_ahead(report)) {
             self.require_full_resync(ResyncCause::ClockWasAhead, cx);
-        } else if cx.others().all(|member| needs_keys(member.id)) {
+        } else if cx.clocks.was_wrongly_ahead(cx.wall_micros) && cx.others().all(|member| needs_keys(member.id)) {
             self.repair.losses.report_loss(
                 1,
                 "each complete datastore lacks keys that a wrong clock has expired too early",
