@@ -10,6 +10,8 @@ fn a_node_refuses_to_end_the_log_during_a_copy() {
     let shape = Shape::log(1, 3, 1).line(&format!("state_directory: {}", directory.path().display()));
     let Some(mut cluster) = Cluster::start(shape.line("heal_keys_per_second: 10")) else { return };
     set_keys(&cluster, 3000);
+    // A rebuild copies no key that the log has yet to deliver.
+    cluster.until_equal();
     cluster.members[2].node.post("/v1/rebuild");
     until("the copy runs", || cluster.members[2].node.stat("rebuilding") == 1);
     let node = &mut cluster.members[1].node;
