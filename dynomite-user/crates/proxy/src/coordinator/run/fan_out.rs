@@ -361,7 +361,7 @@ impl Flight {
             );
             match sent {
                 Ok(()) => {
-                    self.forwarders.on_sent(fan.gather.plan(), target, cx.now);
+                    self.forwarders.on_sent(fan.gather.plan(), target, ticket, cx.now);
                     cx.stats.add(Stat::remote_peer_failover_requests, target.is_failover.into());
                 }
                 Err(error) => {
@@ -400,7 +400,7 @@ impl Flight {
         let target = fan.gather.plan().targets[usize::from(number)];
         fan.send(target, ticket.leg(number), *kind, &mut self.local_datastore, &self.repair_state.known, cx.effects)
             .map_err(|error| fan.on_fault(number, fault_of(error, target.peer), *kind, cx.stats, cx.effects))?;
-        self.forwarders.on_sent(fan.gather.plan(), target, cx.now);
+        self.forwarders.on_sent(fan.gather.plan(), target, ticket, cx.now);
         Ok(())
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct Flight {
     pub local_datastore: LocalDatastore,
     pub suspects: Suspects,
     pub lagging: lagging::WorkerLag,
-    forwarders: Forwarders,
+    pub forwarders: Forwarders,
     spare_fans: SpareFans,
     pub repair_state: RepairState,
     /// Number of `Work::Early`.
