@@ -224,6 +224,13 @@ documents! {
     struct Comparison { age_seconds: u64, keys_differing: u64, keys_undecided: u64 }
 }
 
+impl Datastore {
+    /// Returns true if the datastore refuses writes at `memory_bytes_max`, instead of evicting keys.
+    pub fn has_hard_limit(&self) -> bool {
+        !self.evicts && self.memory_bytes_max > 0
+    }
+}
+
 impl Server {
     /// A node that is not ready this long after its start has a fault, unless it copies keys.
     const START_SECONDS: u64 = 60;

@@ -40,8 +40,7 @@ pub fn shortage(members: &[MemberRow], steps: &[Step]) -> Option<String> {
                 peaks[range.to] += moved;
                 (sizes[range.from], shares[range.from]) = (sizes[range.from] - moved, shares[range.from] - share);
                 (sizes[range.to], shares[range.to]) = (sizes[range.to] + moved, shares[range.to] + share);
-                let has_limit = |of: &super::api::Datastore| !of.evicts && of.memory_bytes_max > 0;
-                let Some(limited) = datastore(&rack[range.to]).filter(has_limit) else { continue };
+                let Some(limited) = datastore(&rack[range.to]).filter(|one| one.has_hard_limit()) else { continue };
                 let needed = limited.memory_bytes_at_start + peaks[range.to] as u64;
                 if needed > limited.memory_bytes_max {
                     let (needed, most) = (bytes(needed), bytes(limited.memory_bytes_max));

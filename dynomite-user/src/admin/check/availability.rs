@@ -88,7 +88,7 @@ fn serves(replicas: &[&MemberRow]) -> bool {
 /// Such a datastore refuses most writes.
 fn is_out_of_memory(member: &MemberRow) -> bool {
     let datastore = member.report.as_ref().and_then(|report| report.datastore.as_ref());
-    datastore.is_some_and(|one| !one.evicts && (1..=one.memory_bytes).contains(&one.memory_bytes_max))
+    datastore.is_some_and(|one| one.has_hard_limit() && one.memory_bytes >= one.memory_bytes_max)
 }
 
 fn log_of(member: &MemberRow) -> Option<&LogStatus> {
