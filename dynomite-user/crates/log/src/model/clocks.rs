@@ -96,7 +96,11 @@ fn epoch(wall_micros: u64, at: Moment) -> i64 {
 
 /// Returns true if a datastore with this `Clocks::ahead_until` may lack keys that still live at this time.
 pub fn has_expired_live_keys(ahead_until: u64, wall_micros: u64) -> bool {
-    ahead_until > wall_micros.saturating_add_signed(RIGHT_MICROS) / 1_000_000
+    leads_by(ahead_until, wall_micros, RIGHT_MICROS)
+}
+
+fn leads_by(second: u64, wall_micros: u64, margin_micros: i64) -> bool {
+    second > wall_micros.saturating_add_signed(margin_micros) / 1_000_000
 }
 
 impl Sample {
@@ -140,8 +144,8 @@ impl Clocks {
     /// The datastore has read this time after the moment and the wall time of `asked`.
     pub fn on_datastore_time(&mut self, micros: u64, asked: (Moment, u64), now: Moment) {
         if epoch(asked.1, asked.0).abs_diff(self.own) < STEP_MICROS {
-            let host = self.own.saturating_sub(self.datastore_ahead);
-            self.set_datastore_ahead(host.clamp(epoch(micros, now), epoch(micros, asked.0)).saturating_sub(host));
+            let nearest = self.host.clamp(epoch(micros, now), epoch(micros, asked.0));
+            self.set_datastore_ahead(nearest.saturating_sub(self.host));
         }
     }
 
@@ -228,7 +232,7 @@ impl Clocks {
 
     /// The same for a lead above `DIFFERENCE_MAX`. One of two clocks also counts as ahead with less, if the other one is behind.
     pub fn was_wrongly_ahead(&self, wall_micros: u64) -> bool {
-        self.ahead_until > wall_micros.saturating_add_signed(WRONG_MICROS) / 1_000_000
+        leads_by(self.ahead_until, wall_micros, WRONG_MICROS)
     }
 
     /// The datastore gets all keys again.
