@@ -60,6 +60,31 @@ fn an_update_of_a_value_that_the_other_side_has_replaced_and_let_expire_stays_ou
     assert_eq!(values(&mut world, "k"), ["next"; 2]);
 }
 
+#[test]
+fn an_update_within_a_shorter_life_of_the_other_side_stays_out_of_a_next_life_that_has_a_deadline() {
+    let firsts = ["SET k 100", "SET k 100 EX 600"];
+    let cases = firsts.into_iter().flat_map(|first| ["SET k 50 PX 1500", "PEXPIRE k 1500"].map(|then| (first, then)));
+    for ((first, shortening), disk_factor) in
+        cases.flat_map(|case| [None, Some(1), Some(1000)].map(|disk| (case, disk)))
+    {
+        for (near, far) in [(0, 1), (1, 0)] {
+            let mut world = crate::outages::start(&[1, 1], disk_factor.unwrap_or(1));
+            ask(&mut world, far, far, first);
+            isolate(&mut world, 0);
+            ask(&mut world, near, near, shortening);
+            ask(&mut world, far, far, "INCRBY k 7");
+            world.run(1500);
+            assert_eq!(ask(&mut world, near, near, "INCR k;EXPIRE k 900"), ":1\r\n:1\r\n");
+            if disk_factor.is_some() {
+                crate::outages::overflow(&mut world, near);
+            }
+            world.cuts.clear();
+            keys(&mut world);
+            assert_eq!(values(&mut world, "k"), ["1"; 2], "{first};{shortening} at {near}, disk {disk_factor:?}");
+        }
+    }
+}
+
 /// The same limiter as two commands. With `is_cut`, the datacenters do not reach each other for two of the four seconds.
 fn immortal_counters_of_two_commands(seed: u64, is_cut: bool) -> Vec<String> {
     let mut world = World::new(fastrand::Rng::with_seed(seed), &[2, 2]);

@@ -125,6 +125,9 @@ impl Lives {
         if deadline.is_some() {
             lives.add_change(change(changed, deadline));
         }
+        if let Some((changed, deadline)) = written.expiry {
+            lives.add_change(change(changed, Some(deadline)));
+        }
         lives
     }
 
@@ -223,11 +226,17 @@ impl Lives {
         deadline <= self.created.millis().min(now) && !is_seen
     }
 
-    /// Returns true if the last creation has come within a running deadline that this entry has not seen. The creator had missed
-    /// that deadline, or had removed the last element. A history has the seen changes only by chance, so those must not count.
-    fn is_created_within_life(&self, entry: &Entry) -> bool {
+    /// Returns the key's deadline before its last creation, by the changes that this entry has not seen. A history has the seen
+    /// changes only by chance, so those must not count.
+    fn deadline_before_creation(&self, entry: &Entry) -> Option<u64> {
         let unseen = self.changes_before(self.created).filter(|change| change.is_unseen_by(entry));
-        unseen.max_by_key(|change| change.stamp).is_some_and(|last| last.deadline > Some(self.created.millis()))
+        unseen.max_by_key(|change| change.stamp)?.deadline
+    }
+
+    /// Returns true if the last creation has come within a running deadline that this entry has not seen. The creator had missed
+    /// that deadline, or had removed the last element.
+    fn is_created_within_life(&self, entry: &Entry) -> bool {
+        self.deadline_before_creation(entry) > Some(self.created.millis())
     }
 
     /// Returns true if an update must be left out, because it would change the key's next life.
@@ -241,6 +250,9 @@ impl Lives {
                 || found(effect).is_some() && last.stamp < self.created
         };
         let later = self.unseen(entry).filter(precedes).and_then(|last| last.deadline).filter(|_| Rule::Life.holds());
+        // The next life may have a deadline of its own, which is then the last one. An update that sets a deadline has its own end.
+        let previous = self.deadline_before_creation(entry).filter(|deadline| entry.millis() < *deadline);
+        let previous = previous.filter(|_| own().is_none() && Rule::Life.holds());
         let is_extended =
             |deadline: u64| self.extended_at.is_some_and(|at| at <= deadline) && self.is_created_within_life(entry);
         let has_ended = |deadline: u64| self.is_reborn(entry, deadline, now);
@@ -249,11 +261,11 @@ impl Lives {
         // No applied effect has replaced the last deadline.
         effect.head.kind != Kind::Deadline
             && (found(effect).or_else(own).is_some_and(|deadline| has_ended(deadline) && !is_extended(deadline))
-                || later.is_some_and(has_ended))
+                || later.into_iter().chain(previous).any(has_ended))
     }
 
     /// Returns true if one of these deadlines, in stamp order, has ended a life before the write with the stamp `written`.
-    /// `is_over` sees only the last deadline, and only a next life that has begun with a creation.
+    /// `is_over` sees only the deadlines of the last two lives, and only a next life that has begun with a creation.
     pub fn shows_expiry(
         &self,
         deadlines: impl DoubleEndedIterator<Item = (Stamp, Option<u64>)>,

@@ -39,6 +39,9 @@ pub struct Written {
     /// An update has created the key again after a deadline that these writes have set.
     #[serde(skip)]
     pub is_reborn: bool,
+    /// The change of the deadline that has ended the life before the last creation, and that deadline.
+    #[serde(skip)]
+    pub expiry: Option<(Stamp, u64)>,
 }
 
 fn kinds_of(effect: &Effect) -> u8 {
@@ -76,7 +79,7 @@ impl Written {
         let is_creation = effect.head.probe == ABSENT && effect.may_create();
         let created_millis = Some(if is_creation { last.millis() } else { 0 });
         let writers = Vector::of(entry.origin, entry.number);
-        Some(Written { last, overwritten, deadline, writers, kinds, created_millis, is_reborn: false })
+        Some(Written { last, overwritten, deadline, writers, kinds, created_millis, is_reborn: false, expiry: None })
     }
 
     /// Adds earlier effects, or concurrent ones. `seen` is that of the entry, if these writes are one effect.
@@ -87,11 +90,17 @@ impl Written {
             seen.is_none_or(|seen| changer == self.last.1 || seen.get(changer) >= other.writers.get(changer));
         let follows_expiry = other.deadline.1.zip(self.created_millis).is_some_and(|(end, created)| end <= created);
         self.is_reborn |= other.is_reborn || follows_expiry;
+        if follows_expiry {
+            self.expiry = other.deadline.1.map(|deadline| (other.deadline.0, deadline));
+        }
         self.created_millis = self.created_millis.zip(other.created_millis).map(|(own, earlier)| {
             // A key that is missing before its deadline has only lost its last element, and another replica may have more.
             let was_emptied = other.deadline.0 < self.last && other.deadline.1.is_some_and(|deadline| own < deadline);
             if was_emptied && knows_deadline { earlier } else { own.max(earlier) }
         });
+        if self.created_millis == other.created_millis {
+            self.expiry = other.expiry;
+        }
         if other.deadline.0 > self.deadline.0 {
             self.deadline = other.deadline;
         }
@@ -149,7 +158,7 @@ pub struct Streams(Vec<Origin>);
 
 type PackedStamp = (u64, usize);
 /// The stamps of the overwrite and of the deadline are left out if they are the last one. `created_millis` follows if it is
-/// known, and then a 1 for `is_reborn`. Earlier releases ignore both.
+/// known, and then `expiry` if `is_reborn` holds. Earlier releases ignore both.
 type Packed = (u8, PackedStamp, [Option<PackedStamp>; 2], Option<u64>, SmallVec<[(usize, u64); 4]>);
 
 impl Streams {
@@ -169,7 +178,7 @@ impl Streams {
     }
 
     pub fn pack(&mut self, written: &Written) -> Vec<u8> {
-        let Written { last, overwritten, deadline, writers, kinds, created_millis, is_reborn } = written;
+        let Written { last, overwritten, deadline, writers, kinds, created_millis, is_reborn, expiry } = written;
         let earlier = [*overwritten, deadline.0].map(|stamp| (stamp != *last).then(|| self.pack_stamp(stamp)));
         let writers = writers.iter().map(|(origin, number)| (self.position(origin), number)).collect();
         let packed: Packed = (*kinds, self.pack_stamp(*last), earlier, deadline.1, writers);
@@ -177,7 +186,9 @@ impl Streams {
         write_value(&packed, &mut bytes);
         if let Some(millis) = created_millis {
             write_value(millis, &mut bytes);
-            bytes.extend(is_reborn.then_some(1));
+            if *is_reborn {
+                write_value(&expiry.map(|(stamp, deadline)| (self.pack_stamp(stamp), deadline)), &mut bytes);
+            }
         }
         bytes
     }
@@ -186,14 +197,16 @@ impl Streams {
         let ((kinds, last, earlier, deadline, numbers), rest): (Packed, _) = postcard::take_from_bytes(bytes).ok()?;
         let creation = postcard::take_from_bytes::<u64>(rest).ok();
         let created_millis = creation.map(|(millis, _)| millis);
-        let is_reborn = creation.is_some_and(|(_, rest)| rest.first() == Some(&1));
+        let rebirth = creation.and_then(|(_, rest)| postcard::from_bytes::<Option<(PackedStamp, u64)>>(rest).ok());
+        let is_reborn = rebirth.is_some();
+        let expiry = rebirth.flatten().and_then(|(stamp, deadline)| Some((self.unpack_stamp(stamp)?, deadline)));
         let mut writers = Vector::default();
         for (position, number) in numbers {
             writers.set(*self.0.get(position)?, number);
         }
         let [overwritten, changed] = earlier.map(|stamp| self.unpack_stamp(stamp.unwrap_or(last)));
         let (last, deadline) = (self.unpack_stamp(last)?, (changed?, deadline));
-        Some(Written { last, overwritten: overwritten?, deadline, writers, kinds, created_millis, is_reborn })
+        Some(Written { last, overwritten: overwritten?, deadline, writers, kinds, created_millis, is_reborn, expiry })
     }
 }
 
