@@ -4,7 +4,8 @@ use dynomite_tests::resp::words;
 
 use crate::datastore::OWN_DATABASE;
 use crate::histories::{QUORUM, cluster, isolate, status, values};
-use crate::shards::{ask, replies};
+use crate::outages::lost;
+use crate::shards::{ask, keys, replies};
 
 #[test]
 fn a_datastore_that_is_half_rebuilt_does_not_become_the_source_by_losing_its_marker() {
@@ -71,5 +72,49 @@ fn a_flushed_follower_whose_keys_are_mostly_written_again_resets_no_counter_as_t
         }
         world.run(5000);
         assert_eq!(values(&mut world, "n0"), ["2"; 3]);
+    }
+}
+
+#[test]
+fn a_flush_is_noticed_although_clients_have_written_every_key_again() {
+    for is_away in [false, true] {
+        let mut world = cluster(&[3], false);
+        let leader = world.leader().unwrap();
+        let flushed = (leader + 1) % 3;
+        let increments: Vec<String> = (0..30).map(|key| format!("INCR n{key}")).collect();
+        ask(&mut world, leader, 0, &format!("{QUORUM};{}", increments.join(";")));
+        world.run(2500);
+        if is_away {
+            world.kill(flushed, true);
+        }
+        world.flush_datastore(flushed, Some(0));
+        assert_eq!(ask(&mut world, leader, 0, &increments.join(";")), ":2\r\n".repeat(30));
+        world.start(flushed);
+        world.run(5000);
+        assert_eq!(values(&mut world, "n0"), ["2"; 3], "the node was away: {is_away}");
+    }
+}
+
+#[test]
+fn a_flush_is_reported_as_a_loss_if_all_other_datastores_come_back_empty() {
+    for emptied in [1, 2] {
+        let mut world = cluster(&[3], false);
+        ask(&mut world, 0, 0, "MSET a 1 b 1 c 1");
+        world.run(5000);
+        for at in [1, 2] {
+            world.kill(at, true);
+        }
+        world.flush_datastore(0, Some(0));
+        world.run(3000);
+        for at in [1, 2] {
+            if at <= emptied {
+                world.empty_datastore(at);
+                world.lose_files(at, false);
+            }
+            world.start(at);
+            world.run(3000);
+        }
+        let expected = if emptied == 2 { (0, 1) } else { (3, 0) };
+        assert_eq!((keys(&mut world).len(), lost(&world)), expected);
     }
 }

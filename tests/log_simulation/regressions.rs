@@ -70,6 +70,10 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 610_006_971, &[], &[]),
     // An update has found a value that another datacenter has overwritten, let expire and created again.
     (STABLE + 610_009_960, &[], &[]),
+    // A write is repeated after a hand-over, and the new leader has just inherited the extension of another key.
+    (STABLE + 1_010_000_055, &[], &[]),
+    // All markers are flushed, and no key is.
+    (STABLE + 1_010_000_063, &[], &[]),
     // A key is evicted, and is written within the last second before its deadline.
     (STABLE + 610_009_999, &[], &[]),
     // All markers are flushed between the execution of a decision and its commit, and its leader later becomes the source.

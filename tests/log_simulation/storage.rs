@@ -140,6 +140,71 @@ fn a_partition_is_merged_exactly_although_its_keys_and_their_updates_exceed_the_
     }
 }
 
+#[test]
+fn a_datastore_that_falls_behind_during_a_merge_gets_the_same_keys() {
+    const KEYS: usize = 2000;
+    for (racks, pauses_after) in [(1, 0), (1, 100), (2, 0), (2, 150), (2, 300), (3, 0), (3, 200)] {
+        let mut world = start(&[racks, racks], LARGE_DISK);
+        cut(&mut world, racks);
+        for (at, write) in [(0, "SET K 5"), (racks, "SET K 0"), (0, "INCRBY K 1"), (racks, "INCRBY K 10")] {
+            for first in (0..KEYS).step_by(200) {
+                let lines: Vec<_> = (first..first + 200).map(|key| write.replace('K', &format!("n{key}"))).collect();
+                send(&mut world, at, &format!("{};{}", lines.join(";"), filler(at)));
+                world.run(60);
+                assert_eq!(replies(&mut world, at).lines().filter(|line| !line.starts_with('-')).count(), 201);
+            }
+        }
+        world.cuts.clear();
+        world.run(pauses_after);
+        let slow = 2 * racks - 1;
+        let before = counts(&world, slow);
+        world.nodes[slow].is_datastore_up = false;
+        world.disconnect(slow);
+        world.run(3000);
+        write_much(&mut world, 0);
+        world.nodes[slow].is_datastore_up = true;
+        world.run(5000);
+        let case = format!("{racks} racks, after {pauses_after} ms");
+        assert_eq!((keys(&mut world).len(), lost(&world)), (KEYS + 3, 0), "{case}");
+        let wrong = (0..KEYS).filter(|key| read(&mut world, &format!("GET n{key}")) != "11").count();
+        let after = counts(&world, slow);
+        let copied = after.keys_copied - before.keys_copied;
+        assert_eq!((wrong, copied, after.rebuilds), (0, 0, before.rebuilds), "{case}");
+    }
+}
+
+#[test]
+fn a_merge_is_exact_although_the_updates_of_one_key_exceed_the_memory() {
+    // Each side's first write, the update that it then sends 20 000 times, and a read with its result. `N` counts the updates.
+    let cases = [
+        (["SET k 5", "SET k 7"], ["INCR k"; 2], "GET k", "40007"),
+        (["HSET k a 5", "PING"], ["HINCRBY k a 1"; 2], "HGET k a", "40005"),
+        (["HSET k 1 5", "HSET k 2 7"], ["HINCRBY k N 1"; 2], "HMGET k 1 2 3", "205 207 200"),
+        (["ZADD k 5 1", "ZADD k 7 2"], ["ZINCRBY k 1 N"; 2], "ZMSCORE k 1 2 3", "205 207 200"),
+        (["FLUSHDB", "PING"], ["INCR k"; 2], "GET k", "40000"),
+    ];
+    for (firsts, updates, reading, expected) in cases {
+        let mut world = start(&[1, 1], LARGE_DISK);
+        cut(&mut world, 1);
+        for at in 0..2 {
+            ask(&mut world, at, at, firsts[at]);
+        }
+        for at in [0, 1].repeat(100) {
+            let lines: Vec<_> = (0..200).map(|number| updates[at].replace(" N", &format!(" {number}"))).collect();
+            send(&mut world, at, &lines.join(";"));
+            world.run(30);
+            assert!(!replies(&mut world, at).contains('-'));
+        }
+        for at in 0..2 {
+            overflow_keys(&mut world, at);
+        }
+        world.cuts.clear();
+        world.run(5000);
+        assert_eq!(keys(&mut world), ["k"]);
+        assert_eq!((&read(&mut world, reading)[..], lost(&world)), (expected, 0), "{firsts:?}");
+    }
+}
+
 /// Writes five times the memory's limit, and adds 32 to the counter `n`.
 fn write_much(world: &mut World, at: usize) {
     let mut all = ask(world, at, at, QUORUM);

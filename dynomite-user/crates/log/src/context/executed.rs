@@ -6,14 +6,29 @@
 //! | its leader has died | the committed decisions, which name their calls; the sender reads those |
 //! | its first attempt has become void | `may_repeat`: the attempt counts after all if its value had to stay |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use dynomite_base::Moment;
 
 use crate::base::sorted_map::SortedMap;
+use crate::datastore::batch::each_request;
+use crate::datastore::request::names_its_keys;
 use crate::model::call::{CALL_LIFETIME, Call, Failure};
 use crate::model::position::NodeId;
 use crate::transport::message::{Message, Receipt};
+
+/// Beyond this number, `KeptVoid` stands for all keys.
+const KEPT_KEYS_MAX: usize = 1000;
+
+/// The values that may contain a void write, and have stayed because no replica had a clean one.
+#[derive(Clone)]
+struct KeptVoid {
+    /// When the last one has stayed.
+    at: Moment,
+    /// `None`: any key may have such a value.
+    keys: Option<BTreeSet<Bytes>>,
+}
 
 #[derive(Clone, Default)]
 struct Sender {
@@ -28,8 +43,7 @@ struct Sender {
 pub struct ExecutedCalls {
     /// By node and process.
     senders: SortedMap<(NodeId, u64), Sender>,
-    /// When a value that may contain a void write has last stayed, because no replica had a clean one.
-    kept_void_at: Option<Moment>,
+    kept_void: Option<KeptVoid>,
 }
 
 pub enum Arrival {
@@ -82,13 +96,29 @@ impl ExecutedCalls {
         }
     }
 
-    /// The datastore keeps a value that may contain the write of a void attempt.
-    pub fn on_void_kept(&mut self, now: Moment) {
-        self.kept_void_at = Some(now);
+    /// The datastore keeps a value that may contain the write of a void attempt. `None`: that holds for every key.
+    pub fn on_void_kept(&mut self, key: Option<&[u8]>, now: Moment) {
+        let recent = self.kept_void.take().filter(|kept| now.since(kept.at) < CALL_LIFETIME);
+        let mut keys = recent.map_or(Some(BTreeSet::new()), |kept| kept.keys);
+        match (&mut keys, key) {
+            (Some(keys), Some(key)) if keys.len() < KEPT_KEYS_MAX => _ = keys.insert(Bytes::copy_from_slice(key)),
+            _ => keys = None,
+        }
+        self.kept_void = Some(KeptVoid { at: now, keys });
     }
 
     /// Returns false if the first attempt of a repeated write may count after all.
     pub fn may_repeat(&self, call: &Call, now: Moment) -> bool {
-        !(call.is_repeated && call.has_writes && self.kept_void_at.is_some_and(|at| now.since(at) < CALL_LIFETIME))
+        let Some(KeptVoid { at, keys }) = &self.kept_void else { return true };
+        if !call.is_repeated || !call.has_writes || now.since(*at) >= CALL_LIFETIME {
+            return true;
+        }
+        let Some(keys) = keys else { return false };
+        let mut is_clean = true;
+        each_request(&call.frames, |request| {
+            is_clean &=
+                names_its_keys(request) && request.keys().all(|key| !keys.contains(&*call.database().name(key)));
+        });
+        is_clean
     }
 }

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use dynomite_protocol::resp::commands::COMMANDS;
 use dynomite_protocol::resp::facts;
-use dynomite_protocol::{Command, Flags, Kind, Protocol, Request, Routing, Stateful};
+use dynomite_protocol::{Command, Flags, Keys, Kind, Protocol, Request, Routing, Stateful};
 
 use crate::datastore::memcached;
 use crate::model::effect::forms::{self, Form};
@@ -52,4 +52,10 @@ pub fn needs_value(request: &Request<'_>) -> bool {
 /// the item, which is never wrong.
 pub fn needs_refused_value(request: &Request<'_>) -> bool {
     request.protocol == Protocol::Resp && (Form::of(request) != Form::Delete || forms::needs_leader(request))
+}
+
+/// Returns true for a request that uses only the keys that it names.
+pub fn names_its_keys(request: &Request<'_>) -> bool {
+    let command = request.command;
+    request.key.is_some() && command.keys != Keys::None && !command.runs_script() && !command.name.starts_with("sort")
 }

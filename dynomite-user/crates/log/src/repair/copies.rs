@@ -305,7 +305,7 @@ impl Repair {
     /// The key's value is the best one that is known after a late extension. It may be one with a rolled back write.
     fn inherit_extension(&mut self, key: &[u8], deadline: u64, cx: &mut Context) {
         self.queue.on_extension(key, deadline, true, &mut cx.out.records);
-        cx.calls.on_void_kept(cx.now);
+        cx.calls.on_void_kept(Some(key), cx.now);
     }
 
     /// Resolves the keys for which no other replica has a better value.
@@ -328,7 +328,7 @@ impl Repair {
                     expired += u64::from(self.losses.has_missed_extension(&key, self.queue.extended_to(&key), cx));
                     if self.queue.trouble(&key) == Some(Trouble::Tainted) {
                         Branch::VoidKept.record_if(|| true);
-                        cx.calls.on_void_kept(cx.now);
+                        cx.calls.on_void_kept(Some(&key), cx.now);
                     }
                     self.keep_local(&key, resolution, cx);
                     self.queue.learn(&key, Facts::AGREED, true);

@@ -5,8 +5,9 @@
 //! 2. It then asks each witness for a sample of the shard's keys (`samples`), and looks for them when it has the same entries.
 //! 3. If it lacks over half of each sample, it is rebuilt. That rebuild keeps the keys that only this datastore has.
 //!
-//! A flush that `outside_flushes` has noticed needs no suspicious count, and a single missing key proves the loss. An
-//! incomplete replica gives no sample, so its count decides if no complete one can show the loss.
+//! A flush that `outside_flushes` has noticed needs no suspicious count, and a single missing key proves the loss. If
+//! writes may have created every key again, the witness's count proves it. An incomplete replica gives no sample, so its count
+//! decides if no complete one can show the loss.
 //!
 //! The replica serves meanwhile, unless its datastore may just have restarted or was emptied. It begins to be a source only after a new count,
 //! and each batch that reads keys for other replicas counts, too. So the absence of a lost key reaches no other replica.
@@ -400,6 +401,13 @@ impl Audit {
         if !matches!(&self.check, Some(Check { step: Step::Answered(one, _), .. }) if one.id == *id) {
             return;
         }
+        if let Some(check) = &mut self.check
+            && check.follows_flush
+            && self.flushes.is_shown_by(check.class.database, sample, view)
+        {
+            check.step = Step::Proven;
+            return;
+        }
         let Some(changed) = state.keys_changed_since(taken) else { return self.check = None };
         let is_counted = |key: &Bytes, deadline: Option<u64>| {
             deadline.is_none_or(|deadline| deadline > view.wall_micros / 1000 + LIFE_MILLIS_MIN)
@@ -458,6 +466,15 @@ impl Replica {
         if self.audit.check.is_none() && self.session.is_idle() && self.audit.is_outnumbered(cx) {
             return self.on_shortfall(ResyncCause::OutsideFlush, cx);
         }
+        // The flush of the only replica is a flush of all replicas, and a cache promises no key.
+        if !self.audit.is_outnumbered(cx)
+            && self.audit.flushes.take_unwitnessed(cx)
+            && !cx.is_only_replica()
+            && !self.state.eviction.evicts_marker()
+        {
+            let why = "another client has flushed this datastore, and no other one has kept its keys";
+            self.repair.losses.report_loss(1, why, cx);
+        }
         match &mut self.audit.check {
             Some(Check { step: Step::Pulling(pull), witnesses, at, class, cursor, .. }) if !pull.is_pending() => {
                 let id = cx.random.u64(..);
@@ -483,7 +500,7 @@ impl Replica {
         self.require_full_resync(why, cx);
         self.state.phase.on_shortfall();
         (self.audit.check, self.audit.scans, self.audit.classes) = Default::default();
-        self.audit.flushes.on_rebuild();
+        self.audit.flushes.forget_suspects();
         cx.counts.shortfalls += 1;
     }
 }

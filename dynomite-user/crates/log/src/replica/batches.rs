@@ -42,7 +42,7 @@ impl Replica {
         self.leave_ancestor_if_done(cx);
         if self.state.rewind.is_some() && self.state.applied.includes(self.state.log.floor()) {
             tracing::info!("the datastore has got the entries from the files");
-            self.state.rewind = None;
+            self.end_rewind();
         }
         let is_rewound = self.state.rewind.is_some();
         if !is_rewound {

@@ -58,10 +58,15 @@ impl ReplicaState {
 
     /// Returns true if an entry has not seen dropped writes of which only the files know.
     pub fn needs_files_for(&self, entry: &Entry) -> bool {
-        self.phase.is_whole()
-            && self.rewind.is_none()
-            && self.dropped_unseen_by(entry) == Dropped::Unknown
-            && self.log.has_files_after(&entry.seen)
+        self.may_recall() && self.dropped_unseen_by(entry) == Dropped::Unknown && self.log.has_files_after(&entry.seen)
+    }
+
+    /// Returns true if a merge can read dropped entries back from the files. The files of an ancestor have another log.
+    #[inline]
+    pub fn may_recall(&self) -> bool {
+        self.log.reduced.is_active()
+            && self.phase.is_whole()
+            && self.rewind.as_ref().is_none_or(|rewind| rewind.end.is_none())
     }
 
     /// Returns true if the log has forgotten keys in a long outage. Millions of writes may meet them, so their keys wait as stale ones.

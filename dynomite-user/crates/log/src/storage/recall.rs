@@ -2,11 +2,12 @@
 //! conflict rules repeat, and the stamps of keys that the log has forgotten.
 //!
 //! One *pass* through the files serves as many keys of the waiting entries as fit in the memory. If the updates for a
-//! single entry do not fit, or the passes take too long, only the keys that no copy can mend are recalled, and at last none.
+//! single entry do not fit, or the passes take too long, only the updates of the fields and members that no copy can mend are
+//! recalled, and at last none.
 
 mod stamps;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use bytes::Bytes;
 
@@ -58,8 +59,31 @@ enum RecalledStamps {
 struct Recalled {
     /// The history has the reduced effects with later stamps than this one.
     after: Stamp,
+    /// The history has only the updates of these fields or members. `None`: it has all.
+    elements: Option<HashSet<Bytes>>,
     history: History,
     is_complete: bool,
+}
+
+impl Recalled {
+    /// Returns the share of a pass that the key takes.
+    fn count(&self) -> usize {
+        self.elements.as_ref().map_or(1, HashSet::len)
+    }
+
+    fn serves(&self, stamp: Stamp, late: &Effect) -> bool {
+        let has_elements = |elements: &HashSet<Bytes>| {
+            late.elements().next().is_some() && late.elements().all(|element| elements.contains(element))
+        };
+        self.is_complete && self.after <= stamp && self.elements.as_ref().is_none_or(has_elements)
+    }
+}
+
+/// The keys and elements whose updates the next pass reads.
+#[derive(Default)]
+pub struct Wanted {
+    keys: BTreeMap<Bytes, Recalled>,
+    count: usize,
 }
 
 #[derive(Clone, Default)]
@@ -71,15 +95,15 @@ pub struct Recall {
     keys: BTreeMap<Bytes, Recalled>,
     /// The memory of `keys`.
     bytes: usize,
-    /// The limit for the keys of one pass for updates. `None`: all updates have fitted so far.
+    /// The limit for the keys or elements of one pass for updates. `None`: all updates have fitted so far.
     keys_max: Option<usize>,
     scope: Scope,
 }
 
 impl Recall {
-    /// Returns the reduced effects on a key, if they include all with a later stamp than this one.
-    pub fn get(&self, key: &[u8], stamp: Stamp) -> Option<&History> {
-        self.keys.get(key).filter(|one| one.is_complete && one.after <= stamp).map(|one| &one.history)
+    /// Returns the reduced effects on a key, if they include all that the merge of a late effect with this stamp needs.
+    pub fn get(&self, stamp: Stamp, late: &Effect) -> Option<&History> {
+        self.keys.get(&late.key).filter(|one| one.serves(stamp, late)).map(|one| &one.history)
     }
 
     /// Returns a table of reduced keys that is complete for these effects.
@@ -100,25 +124,39 @@ impl Recall {
         !matches!(self.stamps, RecalledStamps::GivenUp) && Rule::RecallStamps.holds()
     }
 
-    pub fn keys_max(&self) -> usize {
-        self.keys_max.unwrap_or(usize::MAX)
+    pub fn has_room(&self, wanted: &Wanted) -> bool {
+        self.keys_max.is_none_or(|max| wanted.count < max)
+    }
+
+    /// Adds what the merge of a late effect with this stamp needs.
+    pub fn want(&self, wanted: &mut Wanted, stamp: Stamp, late: &Effect) {
+        let recalled = wanted.keys.entry(Bytes::copy_from_slice(&late.key)).or_insert_with(|| {
+            let elements = matches!(self.scope, Scope::Elements).then(HashSet::new);
+            wanted.count += usize::from(elements.is_none());
+            Recalled { after: stamp, elements, history: History::default(), is_complete: false }
+        });
+        recalled.after = recalled.after.min(stamp);
+        if let Some(elements) = &mut recalled.elements {
+            for element in late.elements() {
+                wanted.count += usize::from(elements.insert(Bytes::copy_from_slice(element)));
+            }
+        }
     }
 
     pub fn walk(&self) -> Option<&Walk> {
         self.pass.as_ref().map(|(walk, _)| walk)
     }
 
-    /// Begins a pass for the updates of these keys, each with the stamp of its earliest late effect.
-    pub fn begin(&mut self, keys: BTreeMap<Bytes, Stamp>, walk: Walk, floor: &Vector, view: &View) {
-        tracing::debug!("reads the updates of {} keys back from the files", keys.len());
+    /// Begins a pass for updates.
+    pub fn begin(&mut self, wanted: Wanted, walk: Walk, floor: &Vector, view: &View) {
+        tracing::debug!("reads the updates of {} keys back from the files", wanted.keys.len());
         // Earlier updates may spare a pass, but must leave room for this one.
         if self.bytes > room_for_recall(view) / 4 {
             self.forget_updates();
         }
-        for (key, after) in keys {
-            self.bytes += key.len() + OVERHEAD_BYTES;
-            let recalled = Recalled { after, history: History::default(), is_complete: false };
-            self.keys.insert(Bytes::copy_from_slice(&key), recalled);
+        for (key, recalled) in wanted.keys {
+            self.bytes += key.len() + recalled.count() * OVERHEAD_BYTES;
+            self.keys.insert(key, recalled);
         }
         self.pass = Some((walk, floor.clone()));
     }
@@ -144,6 +182,9 @@ impl Recall {
         if !effect.has_key() || effect.overwrites() || effect.is_image() || entry.stamp() <= recalled.after {
             return;
         }
+        if recalled.elements.as_ref().is_some_and(|wanted| !effect.elements().any(|one| wanted.contains(one))) {
+            return;
+        }
         // A slice would keep the whole entry in memory.
         let [key, command] = [&effect.key, &effect.command].map(|bytes| Bytes::copy_from_slice(bytes));
         self.bytes += command.len() + OVERHEAD_BYTES;
@@ -155,7 +196,7 @@ impl Recall {
 
     /// The updates take too much memory, so the next pass takes fewer keys.
     fn on_overflow(&mut self) {
-        let asked = self.keys.values().filter(|one| !one.is_complete).count();
+        let asked: usize = self.keys.values().filter(|one| !one.is_complete).map(Recalled::count).sum();
         self.forget_updates();
         if asked == 0 {
             return;
@@ -164,7 +205,7 @@ impl Recall {
             return self.give_up();
         }
         self.pass = None;
-        self.keys_max = Some(asked.min(self.keys_max()) / 2);
+        self.keys_max = Some(asked.min(self.keys_max.unwrap_or(asked)) / 2);
     }
 
     fn forget_updates(&mut self) {
@@ -188,7 +229,7 @@ impl Recall {
     }
 
     pub fn on_file_piece(&mut self, piece: FilePiece, bytes: &[u8], archive: &Archive, view: &View) {
-        let Some((walk, floor)) = self.pass.as_mut().filter(|(walk, _)| walk.expects(piece)) else { return };
+        let Some((walk, floor)) = self.pass.as_mut().filter(|(walk, _)| walk.expects(piece, archive)) else { return };
         let Some(mut entries) = walk.read(piece, bytes) else { return self.give_up() };
         // Later entries are added when they leave the memory.
         entries.retain(|entry| entry.is_within(floor));

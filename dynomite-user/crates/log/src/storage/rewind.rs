@@ -10,6 +10,7 @@ use crate::model::entry::Entry;
 use crate::model::position::Vector;
 use crate::storage::archive::Archive;
 use crate::storage::log::Log;
+use crate::storage::recall::Recall;
 use crate::storage::walk::Walk;
 use crate::transport::view::View;
 
@@ -52,8 +53,8 @@ impl Rewind {
         middle.map_or(self.log.logged(), |(end, _)| end)
     }
 
-    /// Takes the entries that the walk has just read.
-    pub fn add(&mut self, entries: Vec<Arc<Entry>>, applied: &Vector, view: &View) {
+    /// Takes the entries that the walk has just read. `recall` gets the effects that leave the memory for them.
+    pub fn add(&mut self, entries: Vec<Arc<Entry>>, applied: &Vector, recall: &mut Recall, view: &View) {
         let before = self.log.bytes();
         for entry in entries {
             self.log.store.append(entry, view.now);
@@ -63,7 +64,7 @@ impl Rewind {
             && self.pieces.front().is_some_and(|(end, _)| applied.includes(end))
             && let Some((end, _)) = self.pieces.pop_front()
         {
-            self.log.reduce_to(&end, view, |_, _, _| {});
+            self.log.reduce_to(&end, view, |entry, effect, _| recall.add(entry, effect, view));
         }
         if self.log.reduced.bytes() > view.bytes_max / 4 {
             self.log.reduced.forget_keys(self.log.store.floor());

@@ -46,8 +46,9 @@ impl Walk {
         Some(FilePiece { age, offset: self.reader.offset(), bytes_max, asker })
     }
 
-    pub fn expects(&self, piece: FilePiece) -> bool {
-        self.reader.offset() == piece.offset
+    /// Returns false for a piece that another walk has asked for, or that this one has read already.
+    pub fn expects(&self, piece: FilePiece, archive: &Archive) -> bool {
+        self.next_piece(archive, piece.bytes_max, piece.asker) == Some(piece)
     }
 
     /// Returns the entries that these bytes complete. `None`: the files lack an entry, or have ended.

@@ -1,7 +1,5 @@
 //! Applies an entry that is concurrent with entries which have left the memory.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use super::steps::Step;
@@ -17,7 +15,7 @@ use crate::model::entry::Entry;
 use crate::model::members::Member;
 use crate::repair::key::Cause;
 use crate::replica::batches::flight::Flight;
-use crate::storage::recall::room_for_recall;
+use crate::storage::recall::{Wanted, room_for_recall};
 use crate::storage::stale::Staleness;
 use crate::storage::walk::Walk;
 use crate::transport::view::View;
@@ -44,11 +42,11 @@ impl Applier<'_> {
             return dropped;
         }
         let stamps = self.recalled_stamps(entry, entry.effects());
-        stamps.map_or(dropped, |stamps| stamps.unseen_by(entry, self.state.log.floor()))
+        stamps.map_or(dropped, |stamps| stamps.unseen_by(entry, self.state.source().floor()))
     }
 
     pub fn merge_with_reduced(&self, entry: &Entry, effect: Effect, now: u64) -> Merged {
-        let (reduced, recalled) = (self.reduced_for(entry, &effect), self.recall.get(&effect.key, entry.stamp()));
+        let (reduced, recalled) = (self.reduced_for(entry, &effect), self.recall.get(entry.stamp(), &effect));
         self.window.merge_with_reduced(reduced, recalled, entry, effect, now)
     }
 
@@ -65,21 +63,21 @@ impl Applier<'_> {
 
     fn needs_recall(&self, entry: &Entry, effect: &Effect, view: &View) -> bool {
         self.need_of(entry, effect, view).is_some_and(|need| self.recall.covers(need))
-            && self.recall.get(&effect.key, entry.stamp()).is_none()
+            && self.recall.get(entry.stamp(), effect).is_none()
             && self.repair.queue.stale().get(&effect.key).is_none()
     }
 
     /// Asks the files for what the merge of an entry needs. Returns false while the entry must wait for that.
     #[inline]
     pub fn prepare_recall(&mut self, entry: &Entry, flight: &Flight, view: &View) -> bool {
-        if !self.state.log.reduced.is_active() || self.state.rewind.is_some() || !self.state.phase.is_whole() {
+        if !self.state.may_recall() {
             return true;
         }
         self.prepare_stamps(entry, flight, view) && self.prepare_updates(entry, flight, view)
     }
 
     fn prepare_stamps(&mut self, entry: &Entry, flight: &Flight, view: &View) -> bool {
-        let log = &self.state.log;
+        let (log, source) = (&self.state.log, self.state.source());
         if !self.state.needs_files_for(entry) || !self.recall.covers_stamps() {
             return true;
         }
@@ -95,7 +93,7 @@ impl Applier<'_> {
         for effect in entry.effects() {
             keys.insert(&effect.key, &[]);
         }
-        let following = log.beyond(&flight.applied).filter(|late| self.state.needs_files_for(late));
+        let following = source.beyond(&flight.applied).filter(|late| self.state.needs_files_for(late));
         for effect in following.flat_map(|late| late.effects()).take(STAMPS_LOOKAHEAD_EFFECTS) {
             // The table of the stamps has these names again.
             if keys.bytes() > room_for_recall(view) / 3 {
@@ -103,12 +101,12 @@ impl Applier<'_> {
             }
             keys.insert(&effect.key, &[]);
         }
-        self.recall.begin_stamps(keys, walk, log.floor());
+        self.recall.begin_stamps(keys, walk, source.floor());
         false
     }
 
     fn prepare_updates(&mut self, entry: &Entry, flight: &Flight, view: &View) -> bool {
-        let log = &self.state.log;
+        let (log, source) = (&self.state.log, self.state.source());
         if self.dropped_for(entry) != Dropped::Reduced || !log.has_files_after(&entry.seen) {
             return true;
         }
@@ -120,19 +118,19 @@ impl Applier<'_> {
             return false;
         }
         let Some(walk) = Walk::after(&entry.seen, &log.archive) else { return true };
-        let following = log.beyond(&flight.applied).flat_map(|one| one.effects().map(move |effect| (&**one, effect)));
-        let mut keys = BTreeMap::new();
+        let following =
+            source.beyond(&flight.applied).flat_map(|one| one.effects().map(move |effect| (&**one, effect)));
+        let mut wanted = Wanted::default();
         for (late, effect) in entry.effects().map(|effect| (entry, effect)).chain(following.take(LOOKAHEAD_EFFECTS)) {
-            if keys.len() >= self.recall.keys_max() && !std::ptr::eq(late, entry) {
+            if !self.recall.has_room(&wanted) && !std::ptr::eq(late, entry) {
                 break;
             }
             // The pass leaves out the entries that the first one has seen.
             if late.stamp() >= entry.stamp() && self.needs_recall(late, &effect, view) {
-                let earliest = keys.entry(effect.key).or_insert(late.stamp());
-                *earliest = late.stamp().min(*earliest);
+                self.recall.want(&mut wanted, late.stamp(), &effect);
             }
         }
-        self.recall.begin(keys, walk, log.floor(), view);
+        self.recall.begin(wanted, walk, source.floor(), view);
         false
     }
 

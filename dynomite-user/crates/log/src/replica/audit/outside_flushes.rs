@@ -20,7 +20,7 @@ use crate::datastore::redis::recorder;
 use crate::model::call::Call;
 use crate::model::effect::{Value, integer};
 use crate::model::entry::Term;
-use crate::model::key_counts::Class;
+use crate::model::key_counts::{Class, scale};
 use crate::model::marker::FlushNote;
 use crate::model::position::NodeId;
 use crate::replica::batches::flight::Flight;
@@ -54,6 +54,8 @@ struct Size {
 #[derive(Clone, Default)]
 struct Suspect {
     has_fallen: bool,
+    /// The size before the flush, if writes after the flush may have created all present keys.
+    emptied_from: Option<u64>,
     /// These replicas have shown no loss. One is not enough, because it may have been flushed, too.
     compared: Vec<NodeId>,
     /// One of them knows of no flush of its own, so the absent replicas need not be asked.
@@ -150,6 +152,9 @@ impl OutsideFlushes {
                 if has_fallen || !has_evicted || before.may_be_flushed(keys) {
                     self.suspect(number, has_fallen);
                 }
+                if !is_refilled || keys == 0 {
+                    self.note_if_emptied(number, before, keys);
+                }
             }
         }
         (self.expected, self.sizes) = (count, sizes);
@@ -184,7 +189,37 @@ impl OutsideFlushes {
     /// Begins the comparison of a database again. `has_fallen`: the datastore must not serve meanwhile.
     fn suspect(&mut self, database: u8, has_fallen: bool) {
         let suspect = self.suspects.entry(database).or_default();
-        *suspect = Suspect { has_fallen: suspect.has_fallen || has_fallen, ..Suspect::default() };
+        let emptied_from = suspect.emptied_from;
+        *suspect = Suspect { has_fallen: suspect.has_fallen || has_fallen, emptied_from, ..Suspect::default() };
+    }
+
+    fn note_if_emptied(&mut self, database: u8, before: Size, keys: u64) {
+        if keys <= before.written
+            && let Some(suspect) = self.suspects.get_mut(&database)
+        {
+            suspect.emptied_from.get_or_insert(before.keys);
+        }
+    }
+
+    /// Returns true if a witness without a flush still has the keys of a database that may have been emptied. No key need be
+    /// missing then: updates may have created them all again, with wrong values.
+    pub fn is_shown_by(&self, database: u8, sample: &Sample, view: &View) -> bool {
+        let Some(before) = self.suspects.get(&database).and_then(|suspect| suspect.emptied_from) else { return false };
+        let theirs = sample.counts.of(Class { database, has_deadline: false });
+        !sample.is_suspect && theirs > scale(before, &view.ring.own) / 2 && Rule::OutsideFlush.holds()
+    }
+
+    /// Returns true, once, if the datastore has fallen and no other replica can give the keys back or show the flush as intended.
+    pub fn take_unwitnessed(&mut self, view: &View) -> bool {
+        if view.others().any(|member| may_have_keys(member.id, view)) {
+            return false;
+        }
+        let mut has_any = false;
+        for suspect in self.suspects.values_mut().filter(|suspect| suspect.compared.is_empty()) {
+            has_any |= suspect.has_fallen;
+            *suspect = Suspect::default();
+        }
+        has_any
     }
 
     /// Returns true if the datastore must not serve while it is compared.
@@ -225,7 +260,7 @@ impl OutsideFlushes {
         }
     }
 
-    pub fn on_rebuild(&mut self) {
+    pub fn forget_suspects(&mut self) {
         self.suspects.clear();
     }
 
@@ -313,17 +348,6 @@ impl Audit {
         let flushes = &mut self.flushes;
         let later = check.own - check.before_info;
         flushes.expected = check.counted.flatten().or(flushes.expected.map(|expected| expected.saturating_add(later)));
-        for (database, keys) in check.sizes.iter().filter_map(|(database, _, keys)| Some((*database, (*keys)?))) {
-            flushes.sizes[usize::from(database)] = Size { keys, written: 0 };
-        }
-        if flight.has_writes || !flight.steps.is_empty() {
-            for size in &mut flushes.sizes {
-                size.written += flight.steps.len().max(flight.batch.count()) as u64;
-            }
-        }
-        if state.phase.is_rebuilding() && !flight.steps.is_empty() && Rule::FlushedRebuild.holds() {
-            flushes.is_refilled = true;
-        }
         if has_met_flush {
             for number in 0..view.settings.databases.count {
                 let is_used = check.sizes.iter().any(|(database, ..)| *database == number);
@@ -334,6 +358,20 @@ impl Audit {
             if !view.is_only_replica() {
                 state.election.step_down("another client has flushed its datastore");
             }
+        }
+        let has_writes = flight.has_writes || !flight.steps.is_empty();
+        let written = if has_writes { flight.steps.len().max(flight.batch.count()) as u64 } else { 0 };
+        for size in &mut flushes.sizes {
+            size.written += written;
+        }
+        for (database, keys) in check.sizes.iter().filter_map(|(database, _, keys)| Some((*database, (*keys)?))) {
+            let before = std::mem::replace(&mut flushes.sizes[usize::from(database)], Size { keys, written });
+            if has_met_flush {
+                flushes.note_if_emptied(database, before, keys);
+            }
+        }
+        if state.phase.is_rebuilding() && !flight.steps.is_empty() && Rule::FlushedRebuild.holds() {
+            flushes.is_refilled = true;
         }
     }
 }

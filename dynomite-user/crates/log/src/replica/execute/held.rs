@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
-use dynomite_protocol::{Keys, Request};
 
 use super::job::Job;
 use crate::base::rules::{Rule, invariant};
 use crate::consensus::election::Demand;
 use crate::context::{Context, Event};
 use crate::datastore::batch::each_request;
+use crate::datastore::request::names_its_keys;
 use crate::model::call::{Call, Level, Replies};
 use crate::model::entry::{Entry, Term};
 use crate::model::marker::Executed;
@@ -244,10 +244,4 @@ fn may_show(queue: &Queue, open: &OpenKeys, call: &Call) -> bool {
         may_show |= !names_its_keys(request) || request.keys().any(|key| is_open(&call.database().name(key)));
     });
     may_show
-}
-
-/// Returns true for a request whose reply depends only on the keys that it names.
-fn names_its_keys(request: &Request<'_>) -> bool {
-    let command = request.command;
-    request.key.is_some() && command.keys != Keys::None && !command.runs_script() && !command.name.starts_with("sort")
 }

@@ -76,7 +76,8 @@ impl Replica {
     pub fn leave_phase(&mut self, next: Stage, marker: Option<Marker>, cx: &mut Context) {
         self.state.identity.invalidate_markers();
         self.state.phase.enter(next);
-        if self.state.rewind.take().is_some() {
+        if self.state.rewind.is_some() {
+            self.end_rewind();
             self.window.clear();
         }
         self.state.phase.set_survey(Survey {
@@ -137,7 +138,14 @@ impl Replica {
         self.forget_stale_keys();
         match &unlogged {
             Some(_) => tracing::info!("the datastore has writes that no log has, so the rebuild keeps their keys"),
-            None => self.state.phase.release_keys(),
+            None => {
+                self.state.phase.release_keys();
+                // The rebuild mends an earlier flush. If it is abandoned, this datastore must not become the source.
+                if self.audit.flushes.is_urgent() {
+                    self.state.phase.rank_last();
+                }
+                self.audit.flushes.forget_suspects();
+            }
         }
         self.state.identity.set_unlogged(unlogged);
         self.repair.queue.suspect(FUNCTIONS, Cause::Rebuild, cx);

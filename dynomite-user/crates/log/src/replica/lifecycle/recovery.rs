@@ -237,7 +237,7 @@ impl Replica {
         self.repair.losses.forget_extensions();
         self.window.clear();
         self.recall = Recall::default();
-        self.state.rewind = None;
+        self.end_rewind();
         cx.recorder.loaded.clear();
         cx.watches.touch_all();
         cx.waiters.touch_all();
@@ -372,7 +372,7 @@ impl Replica {
         match (executed, last_keys) {
             // A copy could only come from another datacenter, and this one would decide nothing while that is away.
             (Some(last), Some(keys)) if self.state.election.has_decided_alone(last, cx) && Rule::LostReply.holds() => {
-                cx.calls.on_void_kept(cx.now);
+                cx.calls.on_void_kept(None, cx.now);
                 self.repair.publish_now(&keys.iter().cloned().collect::<Vec<_>>(), cx);
             }
             _ => self.mark_last_batch(Cause::WrongValue, last_keys, cx),

@@ -254,7 +254,7 @@ impl Replica {
         self.state.applied.join(&floor);
         self.state.applied.join(&had);
         self.state.identity.set_unlogged(None);
-        cx.calls.on_void_kept(cx.now);
+        cx.calls.on_void_kept(None, cx.now);
         self.found(unheard, cx);
     }
 
@@ -268,6 +268,8 @@ impl Replica {
             );
         }
         self.forget_stale_keys();
+        // The other replicas get these keys, so none can show what a flush has deleted.
+        self.audit.flushes.forget_suspects();
         self.repair.queue.retain(|_| false, Exit::Founded, &mut cx.out.records);
         self.become_whole(cx);
     }

@@ -54,7 +54,7 @@ impl Replica {
         let end = self.state.rewind.as_ref().and_then(|rewind| rewind.end.as_ref());
         if end.is_some_and(|end| self.state.applied.includes(end)) {
             self.state.log.archive.ancestors.pass_ends(&mut self.state.applied);
-            self.state.rewind = None;
+            self.end_rewind();
             self.window.clear();
             self.rewind_if_behind(cx);
         }

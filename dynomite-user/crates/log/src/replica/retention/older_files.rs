@@ -37,25 +37,27 @@ impl Replica {
         }
     }
 
+    /// The datastore gets its next entries from the real log, whose floor the recall has not followed.
+    pub fn end_rewind(&mut self) {
+        if self.state.rewind.take().is_some() {
+            self.recall = Recall::default();
+        }
+    }
+
     /// Call this when no further file begins in the step.
     pub fn ask_for_own_piece(&mut self, cx: &mut Context) {
         let ReplicaState { log, rewind, applied, .. } = &self.state;
-        let walk = match rewind {
-            Some(rewind) if self.session.is_established() && rewind.needs_piece(applied, log.floor(), cx) => {
-                Some(&rewind.walk)
-            }
-            Some(_) => None,
-            None => self.recall.walk(),
-        };
-        let Some(walk) = walk else { return };
+        let is_due = |rewind: &&Rewind| self.session.is_established() && rewind.needs_piece(applied, log.floor(), cx);
+        let rewinding = rewind.as_deref().filter(is_due).map(|rewind| &rewind.walk);
+        let Some(walk) = self.recall.walk().or(rewinding) else { return };
         match walk.next_piece(&log.archive, (cx.bytes_max / 16).clamp(4096, PIECE_BYTES_MAX), cx.id) {
             Some(piece) => cx.out.pieces.push(piece),
+            None if self.recall.walk().is_some() => self.recall.give_up(),
             // The deleted file may have had only entries that the datastore has.
-            None if rewind.is_some() => {
-                self.state.rewind = None;
+            None => {
+                self.end_rewind();
                 self.rewind_if_behind(cx);
             }
-            None => self.recall.give_up(),
         }
     }
 
@@ -63,16 +65,15 @@ impl Replica {
         if piece.asker != cx.id {
             return self.backlog.on_file_piece(&mut self.state.log, piece, bytes, cx);
         }
-        let Some(rewind) = &mut self.state.rewind else {
-            return self.recall.on_file_piece(piece, bytes, &self.state.log.archive, cx);
-        };
-        if !rewind.walk.expects(piece) {
-            return;
+        let ReplicaState { log, rewind, applied, .. } = &mut self.state;
+        if self.recall.walk().is_some() {
+            return self.recall.on_file_piece(piece, bytes, &log.archive, cx);
         }
+        let Some(rewind) = rewind.as_mut().filter(|rewind| rewind.walk.expects(piece, &log.archive)) else { return };
         let Some(entries) = rewind.walk.read(piece, bytes) else {
             return self.require_full_resync(ResyncCause::Overflow, cx);
         };
-        rewind.add(entries.clone(), &self.state.applied, cx);
+        rewind.add(entries.clone(), applied, &mut self.recall, cx);
         self.check_last_batch(&entries, cx);
     }
 

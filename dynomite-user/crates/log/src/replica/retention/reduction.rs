@@ -79,8 +79,12 @@ impl Replica {
             log.reduction.since = log.waiting_since(log.floor());
             self.recall = Recall::default();
         }
+        // The recall describes the datastore, which lacks these entries during a rewind.
+        let is_applied = self.state.rewind.is_none();
         log.reduce_to(floor, cx, |entry, effect, is_last| {
-            self.recall.add(entry, effect, cx);
+            if is_applied {
+                self.recall.add(entry, effect, cx);
+            }
             if is_last && self.repair.queue.stale().get(&effect.key) == Some(Staleness::Behind) {
                 self.repair.queue.mark_as_stale(&effect.key, Staleness::Ahead, &Vector::default(), cx.now);
             }

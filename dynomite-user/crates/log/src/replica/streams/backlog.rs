@@ -105,7 +105,8 @@ impl Backlog {
     }
 
     pub fn on_file_piece(&mut self, log: &mut Log, piece: FilePiece, bytes: &[u8], cx: &mut Context) {
-        let is_meant = |one: &&mut Transfer| one.asker == piece.asker && one.is_waiting && one.walk.expects(piece);
+        let is_meant =
+            |one: &&mut Transfer| one.asker == piece.asker && one.is_waiting && one.walk.expects(piece, &log.archive);
         let Some(transfer) = self.transfers.iter_mut().find(is_meant) else { return };
         let Some(entries) = transfer.walk.read(piece, bytes) else {
             tracing::warn!("the files of the log lack entries that another replica needs, so it gets keys instead");

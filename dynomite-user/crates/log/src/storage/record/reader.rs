@@ -9,7 +9,7 @@ use crate::model::position::NodeId;
 
 /// Asks the writer's caller for the next bytes of a file. It passes them to `Writer::on_file_piece`, and none if the file
 /// has no more or cannot be read.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FilePiece {
     /// The number of later files of the shard.
     pub age: u64,
