@@ -7,13 +7,15 @@ pub mod reduced;
 #[cfg(test)]
 mod tests;
 mod trims;
+mod updates;
 mod window;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use self::updates::Updates;
 use crate::base::coverage::Branch;
 use crate::base::rules::Rule;
 use crate::model::effect::elements::{Collection, Element};
@@ -45,6 +47,10 @@ struct Changes {
     /// For each field or member the last stamp of each `Slot`.
     elements: HashMap<Bytes, [Stamp; SLOTS]>,
     effects: Vec<(Stamp, Effect)>,
+    /// For each field or member the positions in `effects` of the updates that read it.
+    readers: HashMap<Bytes, SmallVec<[usize; 1]>>,
+    /// Each origin's changes of the deadline.
+    deadlines: BTreeMap<Origin, BTreeMap<Stamp, Option<u64>>>,
     trims: trims::Trims,
 }
 
@@ -172,34 +178,6 @@ impl Need {
     }
 }
 
-/// The applied updates of one key that a merge can repeat.
-struct Updates<'a> {
-    /// Those that the files have given back, and those in memory. An entry may be in both parts.
-    parts: [Option<&'a Changes>; 2],
-    /// Further ones with later stamps than the merged effect are reduced.
-    lacks_later: bool,
-}
-
-impl Updates<'_> {
-    /// Returns the selected effects with a greater stamp, in stamp order.
-    fn later(&self, stamp: Stamp, select: impl Fn(&Effect) -> Option<Effect>) -> std::vec::IntoIter<(Stamp, Effect)> {
-        let mut later: Vec<(Stamp, Effect)> = Vec::new();
-        for part in self.parts.iter().flatten() {
-            if part.latest.iter().all(|latest| *latest <= stamp) || !Rule::Redo.holds() {
-                continue;
-            }
-            let known = later.len();
-            for (at, effect) in &part.effects {
-                if *at > stamp && later[..known].binary_search_by_key(at, |(other, _)| *other).is_err() {
-                    later.extend(select(effect).map(|effect| (*at, effect)));
-                }
-            }
-            later.sort_by_key(|(at, _)| *at);
-        }
-        later.into_iter()
-    }
-}
-
 /// The result of a merge: the effects to execute in this order.
 #[derive(Debug, Default)]
 pub struct Merged {
@@ -275,6 +253,12 @@ impl History {
                     let last = &mut stamps[slot as usize];
                     *last = stamp.max(*last);
                 }
+                for element in effect.elements().filter(|_| reads_elements(effect)) {
+                    changes.readers.entry(effect.command.slice_ref(element)).or_default().push(changes.effects.len());
+                }
+                if effect.head.kind == Kind::Deadline {
+                    changes.deadlines.entry(entry.origin).or_default().insert(stamp, effect.head.deadline);
+                }
                 changes.trims.add(entry, effect);
                 changes.effects.push((stamp, effect.clone()));
             }
@@ -341,7 +325,7 @@ impl History {
             if updates.lacks_later {
                 return Merged { need: Some(Need::Key), ..merged };
             }
-            merged.overwrite(effect, updates.later(stamp, |later| Some(later.clone())));
+            merged.overwrite(effect, updates.later(stamp));
             merged.differs = has_expired && merged.effects.len() > 1;
             return merged;
         }
@@ -357,7 +341,7 @@ impl History {
                 return Merged { need: Some(Need::Removal), ..merged };
             }
             // The deadline counts as a deletion at its time, unless a later effect has replaced it before.
-            let later = updates.later(stamp, |later| Some(later.clone()));
+            let later = updates.later(stamp);
             let (next, ended): (Vec<_>, Vec<_>) = later.partition(|(at, later)| life::follows(later, *at, deadline));
             if !ended.iter().any(|(_, later)| later.changes_deadline()) && !next.is_empty() {
                 merged.overwrite(Effect::restoring(&effect.key, None), next.into_iter());
@@ -397,7 +381,7 @@ impl History {
         merged.effects.push((effect.clone(), ending));
         // A change of the functions overwrites a library or all of them, and has the same result when it is repeated.
         if effect.key == FUNCTIONS {
-            merged.effects.extend(updates.later(stamp, |later| Some(later.clone())).map(|(_, later)| (later, None)));
+            merged.effects.extend(updates.later(stamp).map(|(_, later)| (later, None)));
         }
         merged.may_differ_in_encoding = class == Class::Registers;
         let Some(collection) = collection_of(&effect) else { return merged };
@@ -413,11 +397,12 @@ impl History {
             merged.need = Some(Need::Elements);
         } else if effect.elements().any(is_read_later) {
             let overwritten: HashSet<&[u8]> = effect.elements().collect();
-            let redo = |later: &Effect| {
-                let is_update = class_of(later) == class && reads_elements(later);
-                is_update.then(|| later.keeping(|name| overwritten.contains(name))).flatten()
-            };
-            merged.effects.extend(updates.later(stamp, redo).map(|(_, later)| (later, ending)));
+            for (_, later) in updates.later_readers(stamp, &overwritten).filter(|(_, later)| class_of(later) == class) {
+                let Some(later) = later.keeping(|name| overwritten.contains(name)) else { continue };
+                // A removal may have emptied the key, which then gets its deadline back with the repeated update.
+                let ending = ending.or_else(|| self.lives.ending_of(entry, &later));
+                merged.effects.push((later, ending));
+            }
         }
         merged
     }
@@ -430,8 +415,7 @@ impl History {
         if !may_have_ended || changes.latest[Class::Deadline as usize] < stamp {
             return false;
         }
-        let later = updates.later(stamp, |later| (later.head.kind == Kind::Deadline).then(|| later.clone()));
-        self.lives.shows_expiry(later.map(|(at, change)| (at, change.head.deadline)), written, now)
+        self.lives.shows_expiry(updates.last_deadlines(stamp, self.lives.created()).into_iter(), written, now)
     }
 
     /// Returns true for an update that depends on the value of its only element, unless a later write has overwritten it, or the

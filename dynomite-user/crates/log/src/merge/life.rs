@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use super::probes::SKEW_MILLIS;
 use super::reduced::Written;
 use crate::base::coverage::Branch;
 use crate::base::rules::Rule;
@@ -177,6 +178,10 @@ impl Lives {
         }
     }
 
+    pub fn created(&self) -> Stamp {
+        self.created
+    }
+
     /// Returns true if a write that this entry has not seen has created the key.
     pub fn is_created_without(&self, entry: &Entry) -> bool {
         self.beginning.is_some_and(|beginning| !beginning.is_deletion && beginning.is_unseen_by(entry))
@@ -220,10 +225,10 @@ impl Lives {
     }
 
     /// Returns true if the key was created again after a deadline that concerns this entry. A stamp may be ahead of the time,
-    /// so a creation that the entry has seen does not count.
+    /// so a creation that the entry has seen does not count, nor does a deadline that no clock can have reached yet.
     fn is_reborn(&self, entry: &Entry, deadline: u64, now: u64) -> bool {
         let is_seen = self.created < entry.stamp() && self.beginning.is_some_and(|last| !last.is_unseen_by(entry));
-        deadline <= self.created.millis().min(now) && !is_seen
+        deadline <= self.created.millis().min(now + SKEW_MILLIS) && !is_seen
     }
 
     /// Returns the key's deadline before its last creation, by the changes that this entry has not seen. A history has the seen
@@ -242,12 +247,12 @@ impl Lives {
     /// Returns true if an update must be left out, because it would change the key's next life.
     pub fn is_over(&self, entry: &Entry, effect: &Effect, now: u64) -> bool {
         let own = || (self.created > entry.stamp()).then(|| set_behind(entry, effect)).flatten();
-        // An update before the change is in that life, also if the stamps run ahead of the deadline. So is an update that has
-        // found a deadline: the last change has replaced that one.
+        // An update before the change is in that life, also if the stamps run ahead of the deadline. So is an update before the
+        // next creation that has found a deadline: the last change has replaced that one.
         let precedes = |last: &Change| {
             Some(entry.millis()) < last.deadline
                 || (entry.stamp()..self.created).contains(&last.stamp)
-                || found(effect).is_some() && last.stamp < self.created
+                || found(effect).is_some() && last.stamp.max(entry.stamp()) < self.created
         };
         let later = self.unseen(entry).filter(precedes).and_then(|last| last.deadline).filter(|_| Rule::Life.holds());
         // The next life may have a deadline of its own, which is then the last one. An update that sets a deadline has its own end.

@@ -5,9 +5,11 @@ use crate::base::rules::Rule;
 use crate::model::effect::{ABSENT, UNPROBED};
 use crate::model::trouble::Trouble;
 
+/// The clock of another datastore may be ahead by so much.
+pub const SKEW_MILLIS: u64 = 1000;
+
 /// Returns true if a probe has found a deadline that may have passed at this time, by the clock of another datastore.
 pub fn may_have_expired(probe: i64, millis: u64) -> bool {
-    const SKEW_MILLIS: u64 = 1000;
     u64::try_from(probe).is_ok_and(|deadline| deadline <= millis + SKEW_MILLIS)
 }
 

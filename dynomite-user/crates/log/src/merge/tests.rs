@@ -68,3 +68,20 @@ fn a_later_extension_differs_if_a_concurrent_deadline_of_the_field_has_passed() 
     history.add(&earlier, &effect);
     assert_eq!([799, 800].map(|now| history.merge(&later, extended.clone(), now).differs), [false, true]);
 }
+
+/// A search through all updates for each member would take minutes.
+#[test]
+fn the_members_of_a_large_key_are_merged_one_by_one() {
+    const MEMBERS: usize = 50_000;
+    let mut history = History::default();
+    for member in 0..MEMBERS {
+        let (entry, effect) = write(3, Kind::Other, &format!("ZINCRBY key 1 {member}"));
+        history.add(&entry, &effect);
+    }
+    for member in 0..MEMBERS {
+        let (late, effect) = write(2, Kind::SortedPut, &format!("ZADD key 5 {member}"));
+        let merged = history.merge(&late, effect, 0);
+        let names: Vec<_> = merged.effects.iter().flat_map(|(effect, _)| effect.elements()).collect();
+        assert_eq!(names, [member.to_string().as_bytes(); 2]);
+    }
+}

@@ -183,8 +183,10 @@ impl Applier<'_> {
                     }
                     // If concurrent writes have expired here, the next probe must find no key, so that another replica gives them.
                     let hides_expiry = merged.setting.has_ended && kind == Kind::Deadline && self.streams.is_new(entry);
+                    // A merge with dropped writes may leave the replacing effect out, and the key would keep the far deadline.
                     if is_replaced
                         && !hides_expiry
+                        && !meets_dropped
                         && let [(only, _)] = &mut merged.effects[..]
                     {
                         only.command = with_far_deadline(&only.command);
