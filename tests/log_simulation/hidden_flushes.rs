@@ -97,7 +97,7 @@ fn a_flush_is_noticed_although_clients_have_written_every_key_again() {
 
 #[test]
 fn a_flush_is_reported_as_a_loss_if_all_other_datastores_come_back_empty() {
-    for emptied in [1, 2] {
+    for (emptied, keeps_logs) in [(1, false), (2, false), (2, true)] {
         let mut world = cluster(&[3], false);
         ask(&mut world, 0, 0, "MSET a 1 b 1 c 1");
         world.run(5000);
@@ -109,12 +109,14 @@ fn a_flush_is_reported_as_a_loss_if_all_other_datastores_come_back_empty() {
         for at in [1, 2] {
             if at <= emptied {
                 world.empty_datastore(at);
+            }
+            if at <= emptied && !keeps_logs {
                 world.lose_files(at, false);
             }
             world.start(at);
             world.run(3000);
         }
-        let expected = if emptied == 2 { (0, 1) } else { (3, 0) };
+        let expected = if emptied == 2 && !keeps_logs { (0, 1) } else { (3, 0) };
         assert_eq!((keys(&mut world).len(), lost(&world)), expected);
     }
 }

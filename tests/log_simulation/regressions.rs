@@ -23,7 +23,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (WIDE + 9021, &[], &[Branch::InheritedDeadline]),
     (WIDE + 9917, &[], &[Branch::ExtensionAfterReply]),
     (STABLE + 720_000_931, &[], &[Branch::RebuildingForerunner]),
-    (STABLE + 720_006_003, &[], &[Branch::LateEffectAfterSkip]),
+    (STABLE + 1_010_007_499, &[], &[Branch::LateEffectAfterSkip]),
+    (STABLE + 720_006_003, &[], &[]),
     (STABLE + 720_001_571, &[], &[Branch::RecalledStamps]),
     (STABLE_FAULTS + WITH_MEMCACHED + 720_000_053, &[], &[Branch::LateFlushOfCache]),
     // An evicting datastore is flushed before its first keys are counted.
@@ -74,6 +75,28 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 1_010_000_055, &[], &[]),
     // All markers are flushed, and no key is.
     (STABLE + 1_010_000_063, &[], &[]),
+    // A flushed datastore begins a rebuild, and loses its source.
+    (STABLE + 1_010_002_111, &[], &[]),
+    // A counter is created again by a clock that is ahead, before an earlier update of another datacenter arrives.
+    (STABLE + 1_010_002_257, &[], &[]),
+    // A late HDEL empties a hash that has got a deadline, and the later increment is repeated.
+    (STABLE + 1_010_002_375, &[], &[]),
+    // Two datastores lose their markers, and only one has begun a rebuild since.
+    (STABLE + 1_010_002_826, &[], &[]),
+    // A rebuild repeats the first deadline of a key.
+    (STABLE + 1_010_004_522, &[], &[]),
+    // An update has found a replaced deadline, and follows the key's next creation.
+    (STABLE + 1_010_004_735, &[], &[]),
+    // Only a tainted value has a write at `dc_one`, which all other replicas have skipped.
+    (STABLE + 1_010_004_741, &[], &[]),
+    // A replica catches up from many short files of another datacenter.
+    (STABLE + 1_010_006_276, &[], &[]),
+    // A datastore is flushed and the other one is lost, but the log has dropped no entry.
+    (STABLE + 1_010_007_885, &[], &[]),
+    // A merge with reduced writes leaves out a deadline that replaces an earlier one.
+    (STABLE + 1_010_008_577, &[], &[]),
+    // A datastore's reply is lost while the log overflows.
+    (STABLE + 1_010_009_597, &[], &[]),
     // A key is evicted, and is written within the last second before its deadline.
     (STABLE + 610_009_999, &[], &[]),
     // All markers are flushed between the execution of a decision and its commit, and its leader later becomes the source.

@@ -186,8 +186,8 @@ fn a_merge_is_exact_although_the_updates_of_one_key_exceed_the_memory() {
     for (firsts, updates, reading, expected) in cases {
         let mut world = start(&[1, 1], LARGE_DISK);
         cut(&mut world, 1);
-        for at in 0..2 {
-            ask(&mut world, at, at, firsts[at]);
+        for (at, first) in firsts.into_iter().enumerate() {
+            ask(&mut world, at, at, first);
         }
         for at in [0, 1].repeat(100) {
             let lines: Vec<_> = (0..200).map(|number| updates[at].replace(" N", &format!(" {number}"))).collect();
@@ -203,6 +203,26 @@ fn a_merge_is_exact_although_the_updates_of_one_key_exceed_the_memory() {
         assert_eq!(keys(&mut world), ["k"]);
         assert_eq!((&read(&mut world, reading)[..], lost(&world)), (expected, 0), "{firsts:?}");
     }
+}
+
+#[test]
+fn a_merge_goes_on_if_an_earlier_pass_has_recalled_a_part_of_an_entry() {
+    const KEYS: usize = 1500;
+    let mut world = start(&[1, 1], LARGE_DISK);
+    cut(&mut world, 1);
+    // The second entry has the keys of the first one and further ones. The updates of each half take over a quarter of their room.
+    for (at, write, count) in
+        [(0, "SET K 4", KEYS), (0, "SET K 5", 2 * KEYS)].into_iter().chain([(1, "INCR K", 2 * KEYS); 3])
+    {
+        let lines: Vec<_> = (0..count).map(|key| write.replace('K', &format!("n{key}"))).collect();
+        send(&mut world, at, &format!("MULTI;{};EXEC", lines.join(";")));
+        world.run(300);
+        assert!(!replies(&mut world, at).contains('-'));
+        write_much(&mut world, at);
+    }
+    world.cuts.clear();
+    assert_eq!((keys(&mut world).len(), lost(&world)), (2 * KEYS + 3, 0));
+    assert_eq!(read(&mut world, &format!("MGET n0 n{KEYS}")), "8 8");
 }
 
 /// Writes five times the memory's limit, and adds 32 to the counter `n`.

@@ -158,6 +158,10 @@ fn resolve_offer(local: &Local, remote: Remote) -> Resolution {
     {
         return Resolution::AskNext;
     }
+    // An acknowledged write may precede the rolled back one, and exist only in this value.
+    if has_only_copy(local, remote) {
+        return Resolution::AskNext;
+    }
     if remote.trouble < own {
         return Resolution::TakeRemote;
     }
@@ -192,6 +196,14 @@ fn resolve_offer(local: &Local, remote: Remote) -> Resolution {
         _ if has_survived => Resolution::TakeRemote,
         _ => Resolution::AskNext,
     }
+}
+
+/// Returns true if the local value has a rolled back write, and also writes that the sender may have skipped.
+fn has_only_copy(local: &Local, remote: Remote) -> bool {
+    local.causes.has(Cause::WrongValue)
+        && local.staleness.is_none()
+        && remote.trouble == Some(Trouble::Lacks)
+        && remote.skipped != Skipped::Nothing
 }
 
 fn resolve_copy(local: &Local, remote: Remote) -> Resolution {

@@ -346,7 +346,10 @@ impl Audit {
     /// Adds the reads that follow the entries of a batch.
     pub fn plan_inquiry(&mut self, state: &ReplicaState, flight: &mut Flight, gives_keys: bool, view: &View) {
         let gives_keys = gives_keys && self.is_audited(&state.phase, view);
-        let is_due = self.counts_at <= view.now || self.is_stale && state.phase.is_whole() || gives_keys;
+        // The first marker of a whole datastore must say whether it was flushed during its rebuild.
+        let ends_rebuild = state.phase.checks_own_keys() && flight.batch.count() > 0;
+        let is_due =
+            self.counts_at <= view.now || self.is_stale && state.phase.is_whole() || gives_keys || ends_rebuild;
         if self.counts.is_some() && (is_due || self.samples.needs_counts()) {
             (flight.inquiry.info_at, self.counts_at) = (Some(view.wall_micros), view.now + COUNT_PERIOD);
             let words = [&b"INFO"[..], b"keyspace", b"persistence", b"server", b"commandstats", b"stats"];
@@ -466,10 +469,11 @@ impl Replica {
         if self.audit.check.is_none() && self.session.is_idle() && self.audit.is_outnumbered(cx) {
             return self.on_shortfall(ResyncCause::OutsideFlush, cx);
         }
-        // The flush of the only replica is a flush of all replicas, and a cache promises no key.
+        // The flush of the only replica is a flush of all replicas, a complete log brings the keys back, and a cache promises none.
         if !self.audit.is_outnumbered(cx)
             && self.audit.flushes.take_unwitnessed(cx)
             && !cx.is_only_replica()
+            && !self.state.has_complete_log(cx)
             && !self.state.eviction.evicts_marker()
         {
             let why = "another client has flushed this datastore, and no other one has kept its keys";

@@ -226,8 +226,10 @@ impl Phase {
 
     /// The source is lost. `marker` replaces the surveyed one if the datastore still has writes of its own to merge.
     pub fn restart_rebuild(&mut self, marker: Option<Marker>) {
-        // The datastore may have got keys meanwhile, or may have missed deletions.
-        self.survey.keys += u64::from(self.is_rebuilding() || self.survey.is_short);
+        // The datastore may have got keys meanwhile, or may have missed deletions. That must not make it outrank an equal one.
+        if self.is_rebuilding() || self.survey.is_short {
+            self.survey.keys = self.survey.keys.max(1);
+        }
         if let Some(marker) = marker.filter(|marker| marker.author.is_some_and(|author| author.is_merging)) {
             self.survey.marker = Some(marker);
         }
@@ -250,7 +252,9 @@ impl Phase {
     /// Returns what the other replicas are told about a datastore that has answered. `floor` is that of its log.
     pub fn content(&self, floor: &Vector) -> Content {
         let Survey { marker, keys, is_newcomer, unmarked, .. } = &self.survey;
-        let whole = marker.as_ref().filter(|marker| marker.is_whole);
+        // The marker of a flushed datastore still names all entries.
+        let is_flushed = |marker: &Marker| marker.author.is_some_and(|author| author.flushes.is_suspect);
+        let whole = marker.as_ref().filter(|marker| marker.is_whole && !is_flushed(marker));
         match self.stage {
             Stage::Whole => Content::Whole,
             Stage::Foreign => Content::Unknown,

@@ -135,6 +135,8 @@ impl ReplicaState {
         match () {
             () if view.settings.has_memcached() && self.is_of_another_cluster(marker, view) => Standing::Included,
             () if self.is_of_another_cluster(marker, view) => Standing::Diverged(marker.reached()),
+            // This log has every acknowledged entry of its own stream, so only the datastore's reply was lost.
+            () if has_gap && is_one_batch && lost.get(self.stream.origin()) > 0 => Standing::Included,
             // A process sends an entry before it replies, so this one was lost with its process before any client learned of it,
             // unless the node was cut off.
             () if has_gap && is_one_batch => Standing::LosesLastEntry,

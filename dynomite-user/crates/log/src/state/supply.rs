@@ -40,6 +40,12 @@ impl ReplicaState {
         })
     }
 
+    /// Returns true if this log, or a reachable one, still has every entry that this one has had.
+    pub fn has_complete_log(&self, view: &View) -> bool {
+        let floor = self.log.floor();
+        floor.is_empty() || view.reachable().any(|(_, report)| report.floor.is_empty() && report.logged.includes(floor))
+    }
+
     /// Returns true if a replica has the writes of this one's stream, apart from the latest.
     pub fn has_shared_with(&self, report: &ReplicaReport, view: &View) -> bool {
         let origin = self.stream.origin();

@@ -147,13 +147,21 @@ impl Recall {
         self.pass.as_ref().map(|(walk, _)| walk)
     }
 
-    /// Begins a pass for updates.
-    pub fn begin(&mut self, wanted: Wanted, walk: Walk, floor: &Vector, view: &View) {
-        tracing::debug!("reads the updates of {} keys back from the files", wanted.keys.len());
+    /// Call this before `want`, so that one pass gets everything for the next entry. Otherwise two passes could displace
+    /// each other's updates without end.
+    pub fn make_room(&mut self, next: &Entry, view: &View) {
         // Earlier updates may spare a pass, but must leave room for this one.
         if self.bytes > room_for_recall(view) / 4 {
             self.forget_updates();
         }
+        for effect in next.effects() {
+            self.keys.remove(&effect.key);
+        }
+    }
+
+    /// Begins a pass for updates.
+    pub fn begin(&mut self, wanted: Wanted, walk: Walk, floor: &Vector) {
+        tracing::debug!("reads the updates of {} keys back from the files", wanted.keys.len());
         for (key, recalled) in wanted.keys {
             self.bytes += key.len() + recalled.count() * OVERHEAD_BYTES;
             self.keys.insert(key, recalled);

@@ -105,7 +105,9 @@ fn a_worse_value_never_replaces_a_better_one_and_a_tainted_one_replaces_none() {
             if remote.trouble > own || remote.trouble == Some(Trouble::Tainted) {
                 assert!(!takes(&local, *remote), "{local:?} takes {remote:?}");
             } else if own == Some(Trouble::Tainted) {
-                assert!(takes(&local, *remote), "{local:?} refuses {remote:?}");
+                let may_lack_own_write = remote.trouble == Some(Trouble::Lacks) && remote.skipped != Skipped::Nothing;
+                let stays = may_lack_own_write && local.causes.has(Cause::WrongValue) && local.staleness.is_none();
+                assert_eq!(takes(&local, *remote), !stays, "{local:?} and {remote:?}");
             }
         }
     }

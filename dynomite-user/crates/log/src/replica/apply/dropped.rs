@@ -62,8 +62,8 @@ impl Applier<'_> {
     }
 
     fn needs_recall(&self, entry: &Entry, effect: &Effect, view: &View) -> bool {
-        self.need_of(entry, effect, view).is_some_and(|need| self.recall.covers(need))
-            && self.recall.get(entry.stamp(), effect).is_none()
+        self.recall.get(entry.stamp(), effect).is_none()
+            && self.need_of(entry, effect, view).is_some_and(|need| self.recall.covers(need))
             && self.repair.queue.stale().get(&effect.key).is_none()
     }
 
@@ -120,6 +120,7 @@ impl Applier<'_> {
         let Some(walk) = Walk::after(&entry.seen, &log.archive) else { return true };
         let following =
             source.beyond(&flight.applied).flat_map(|one| one.effects().map(move |effect| (&**one, effect)));
+        self.recall.make_room(entry, view);
         let mut wanted = Wanted::default();
         for (late, effect) in entry.effects().map(|effect| (entry, effect)).chain(following.take(LOOKAHEAD_EFFECTS)) {
             if !self.recall.has_room(&wanted) && !std::ptr::eq(late, entry) {
@@ -130,7 +131,7 @@ impl Applier<'_> {
                 self.recall.want(&mut wanted, late.stamp(), &effect);
             }
         }
-        self.recall.begin(wanted, walk, source.floor(), view);
+        self.recall.begin(wanted, walk, source.floor());
         false
     }
 

@@ -127,7 +127,8 @@ impl Applier<'_> {
         }
         if let Some(deadline) = extension {
             let is_alive = here == there && self.state.phase.is_whole() || here == FAR;
-            if is_alive {
+            // A key that had no deadline cannot have been dropped as expired.
+            if is_alive || here == -1 && there == -1 {
                 self.repair.losses.forget_extension(key, deadline);
             }
             // A concurrent change explains another deadline. The merge knows whether the key has expired in between.

@@ -60,6 +60,8 @@ struct Suspect {
     compared: Vec<NodeId>,
     /// One of them knows of no flush of its own, so the absent replicas need not be asked.
     is_cleared: bool,
+    /// The present rebuild has begun after the flush, and so brings every key back.
+    precedes_rebuild: bool,
 }
 
 /// The part of a batch that serves this file.
@@ -258,6 +260,16 @@ impl OutsideFlushes {
             suspect.compared.push(witness);
             suspect.is_cleared |= !sample.is_suspect;
         }
+    }
+
+    pub fn on_rebuild_begun(&mut self) {
+        for suspect in self.suspects.values_mut() {
+            suspect.precedes_rebuild = true;
+        }
+    }
+
+    pub fn on_rebuild_ended(&mut self) {
+        self.suspects.retain(|_, suspect| !suspect.precedes_rebuild);
     }
 
     pub fn forget_suspects(&mut self) {

@@ -140,11 +140,7 @@ impl Replica {
             Some(_) => tracing::info!("the datastore has writes that no log has, so the rebuild keeps their keys"),
             None => {
                 self.state.phase.release_keys();
-                // The rebuild mends an earlier flush. If it is abandoned, this datastore must not become the source.
-                if self.audit.flushes.is_urgent() {
-                    self.state.phase.rank_last();
-                }
-                self.audit.flushes.forget_suspects();
+                self.audit.flushes.on_rebuild_begun();
             }
         }
         self.state.identity.set_unlogged(unlogged);
@@ -198,6 +194,7 @@ impl Replica {
             }
             Rebuild::Finishing if !self.repair.queue.has_tainted() => {
                 tracing::info!("this node's replica is complete");
+                self.audit.flushes.on_rebuild_ended();
                 self.become_whole(cx);
             }
             _ if cx.sources().next().is_none() => self.restart_rebuild(),

@@ -1,8 +1,10 @@
 //! Serves the entries that another replica lacks: from the memory, from the files, or as reduced keys.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::context::Context;
+use crate::model::entry::Entry;
 use crate::model::position::{NodeId, Vector};
 use crate::model::trouble::Trouble;
 use crate::repair::queue::Queue;
@@ -18,9 +20,12 @@ use crate::transport::portion::Portion;
 struct Transfer {
     asker: NodeId,
     walk: Walk,
+    /// The room that the answer has left.
     bytes_max: usize,
     /// Its `Fetch` has no answer yet.
     is_waiting: bool,
+    /// The entries that were read for that answer.
+    entries: Vec<Arc<Entry>>,
 }
 
 #[derive(Clone, Default)]
@@ -87,7 +92,7 @@ impl Backlog {
         if let Some(earlier) = earlier {
             walk.resume(earlier.walk);
         }
-        self.transfers.push(Transfer { asker, walk, bytes_max, is_waiting: true });
+        self.transfers.push(Transfer { asker, walk, bytes_max, is_waiting: true, entries: Vec::new() });
         true
     }
 
@@ -116,9 +121,19 @@ impl Backlog {
             }
             return;
         };
-        if !entries.is_empty() {
+        transfer.entries.extend(entries);
+        if transfer.entries.is_empty() {
+            return;
+        }
+        // A piece ends with its file, and a round trip for each short file would slow the catch-up down.
+        transfer.bytes_max = transfer.bytes_max.saturating_sub(bytes.len());
+        let read: usize = transfer.entries.iter().map(|entry| entry.bytes()).sum();
+        // The asker's memory is about as large as this one's.
+        let is_full = transfer.bytes_max == 0 || read >= cx.bytes_max / 2;
+        if is_full || transfer.walk.position().includes(log.floor()) {
             transfer.is_waiting = false;
-            self.portion(piece.asker).on_sent(entries.iter().map(|entry| entry.bytes()).sum(), cx.now);
+            let entries = std::mem::take(&mut transfer.entries);
+            self.portion(piece.asker).on_sent(read, cx.now);
             cx.send(piece.asker, Message::Entries { entries, more: Some(true) });
         }
     }
