@@ -165,7 +165,8 @@ impl Coordinator {
             is_local_quorum && token.is_some_and(|token| self.fills_second_rack(token, command.kind, effects));
         let level = if is_alone { ConsistencyLevel::DcOne } else { level };
         let mut plan = route::plan(query, &self.topology, level, origin, self.settings.route, &health);
-        self.flight.forwarders.failovers.keep_busy(&mut plan, &health);
+        let is_in_progress = |ticket| self.flight.tickets.get(ticket).is_some();
+        self.flight.forwarders.failovers.keep_busy(&mut plan, is_in_progress, &health);
         if is_stale {
             plan.defer_stale_datastore(&|peer| self.answers(peer, Kind::Read, Standing::Stalled, effects));
         }

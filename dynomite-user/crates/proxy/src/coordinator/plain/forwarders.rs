@@ -42,15 +42,16 @@ impl Forwarders {
     /// The target with this number has answered a write that began at `started`.
     #[inline]
     pub fn on_reply(
-        &mut self,
+        &self,
         (plan, frame): (&Plan, &[u8]),
-        (ticket, number): (Ticket, u8),
+        number: u8,
         started: Moment,
         cx: &mut Context<'_, impl Effects>,
     ) {
-        let Some(target) = plan.targets.get(usize::from(number)).filter(|one| one.ask == Ask::Forward) else { return };
-        self.failovers.on_reply(plan, *target, ticket);
-        if self.replaced_at.get(&target.peer).is_some_and(|at| *at >= started) {
+        if let Some(target) = plan.targets.get(usize::from(number))
+            && target.ask == Ask::Forward
+            && self.replaced_at.get(&target.peer).is_some_and(|at| *at >= started)
+        {
             cx.stats.bump(Stat::orders_in_doubt);
             plan.in_datacenter(target.datacenter).for_each(|replica| cx.effects.in_doubt(replica.peer, frame));
         }

@@ -18,8 +18,8 @@ pub(crate) struct Failovers(HashMap<Replicas, Failover>);
 
 struct Failover {
     peer: PeerId,
-    /// The last write that the peer was sent, until it has answered that one.
-    unanswered: Option<Ticket>,
+    /// The last write that the peer was sent.
+    last: Ticket,
 }
 
 fn replicas_of(plan: &Plan, datacenter: u8) -> Replicas {
@@ -31,7 +31,12 @@ fn replicas_of(plan: &Plan, datacenter: u8) -> Replicas {
 impl Failovers {
     /// Puts each healthy forwarder that still has writes before the one that the plan has chosen.
     #[inline]
-    pub(crate) fn keep_busy(&self, plan: &mut Plan, health: &dyn Fn(PeerId) -> bool) {
+    pub(crate) fn keep_busy(
+        &self,
+        plan: &mut Plan,
+        is_in_progress: impl Fn(Ticket) -> bool,
+        health: &dyn Fn(PeerId) -> bool,
+    ) {
         if self.0.is_empty() {
             return;
         }
@@ -39,7 +44,8 @@ impl Failovers {
             let Target { ask: Ask::Forward, role: TargetRole::Copy, datacenter, .. } = plan.targets[chosen] else {
                 continue;
             };
-            if let Some(Failover { peer, unanswered: Some(_) }) = self.0.get(&replicas_of(plan, datacenter))
+            if let Some(Failover { peer, last }) = self.0.get(&replicas_of(plan, datacenter))
+                && is_in_progress(*last)
                 && health(*peer)
                 && let Some(busy) = plan.targets.iter().position(|target| target.peer == *peer)
             {
@@ -59,22 +65,12 @@ impl Failovers {
         let replicas = replicas_of(plan, target.datacenter);
         let usual = plan.in_datacenter(target.datacenter).find(|replica| !replica.is_failover);
         let failover = if target.is_failover {
-            self.0.insert(replicas, Failover { peer: target.peer, unanswered: Some(ticket) })
+            self.0.insert(replicas, Failover { peer: target.peer, last: ticket })
         } else {
             self.0.remove(&replicas)
         };
         let previous = failover.map(|failover| failover.peer).or(usual.map(|usual| usual.peer));
         previous.filter(|peer| *peer != target.peer)
-    }
-
-    #[inline]
-    pub(crate) fn on_reply(&mut self, plan: &Plan, target: Target, ticket: Ticket) {
-        if target.is_failover
-            && let Some(failover) = self.0.get_mut(&replicas_of(plan, target.datacenter))
-            && failover.unanswered == Some(ticket)
-        {
-            failover.unanswered = None;
-        }
     }
 }
 
@@ -95,7 +91,7 @@ mod tests {
         assert_eq!(client.ask("set k v"), replaced);
         client.answer(3, "+OK");
         assert_eq!(client.ask("set k v"), replaced);
-        for leg in [5, 7] {
+        for leg in [4, 5, 6, 7] {
             client.answer(leg, "+OK");
         }
         assert_eq!(client.ask("set k v"), usual);

@@ -45,7 +45,7 @@ impl Flight {
         {
             self.on_outcome(ticket, outcome, None, cx)
         } else {
-            self.forwarders.on_reply(fan.written(), (ticket, number), *started, cx);
+            self.forwarders.on_reply(fan.written(), number, *started, cx);
             let outcome = fan.gather.on_reply(number, reply);
             self.on_outcome(ticket, outcome, Some(reply), cx)
         };
