@@ -14,7 +14,6 @@ use dynomite_ring::{ConsistencyLevel, HashKind, PeerId};
 use dynomite_state::ClientInfo;
 
 use crate::coordinator::clients::levels::Levels;
-use crate::coordinator::clients::private::Private;
 use crate::coordinator::clients::{ClientState, client_mut};
 use crate::coordinator::effects::{Ask, ClientId, Effects, Outgoing};
 use crate::coordinator::run::deadlines::timeout_for;
@@ -128,9 +127,8 @@ impl Coordinator {
             SessionResult::Reset => {
                 state.reply_queue.mute = Mute::Nothing;
                 state.levels = Levels::of_node(&self.control.switches, &self.settings);
-                // In RESP3 a subscriber can publish to itself, and such a message may still be on its way.
-                if is_other_version && state.begun.has_subscriptions() {
-                    taken = self.say_hello(client, Private::Reset(reply.clone()), now, effects);
+                if state.begun.has_subscriptions() {
+                    taken = self.reset_subscriber(client, &reply, now, effects);
                 } else {
                     self.end_connection_state(client, effects);
                     self.answer(client, &reply, effects);

@@ -35,7 +35,7 @@ pub(crate) enum Private {
     },
     /// HELLO after the client changed its protocol version. The client then gets this reply.
     Hello(Vec<u8>),
-    /// The same after RESET, which then ends the subscriptions.
+    /// RESET of a subscriber. The client then gets this reply.
     Reset(Vec<u8>),
     /// A command that waits for others (BLPOP): its frame.
     Blocking(Vec<u8>),
@@ -43,6 +43,7 @@ pub(crate) enum Private {
 }
 
 pub(crate) const UNWATCH: &[u8] = b"*1\r\n$7\r\nUNWATCH\r\n";
+const RESET: &[u8] = b"*1\r\n$5\r\nRESET\r\n";
 
 /// A request for a client's private datastore connection.
 struct PrivateRequest<'a> {
@@ -53,6 +54,13 @@ struct PrivateRequest<'a> {
     kind: Kind,
     work: Private,
     transform: ReplyTransform,
+}
+
+impl<'a> PrivateRequest<'a> {
+    /// Returns a request that changes only the connection, and whose reply the node replaces.
+    fn of_node(frame: &'a [u8], expect: Expect, work: Private) -> PrivateRequest<'a> {
+        PrivateRequest { frame, expect, class: CLASS_DATASTORE, kind: Kind::Read, work, transform: ReplyTransform::AsIs }
+    }
 }
 
 impl Coordinator {
@@ -255,7 +263,30 @@ impl Coordinator {
             self.answer(client, reply, effects);
             return Admission::Accepted;
         }
-        self.say_hello(client, Private::Hello(reply.to_vec()), now, effects)
+        let frame: &[u8] = match state.session.version() {
+            Version::Resp2 => b"*2\r\n$5\r\nHELLO\r\n$1\r\n2\r\n",
+            Version::Resp3 => b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n",
+        };
+        let hello = PrivateRequest::of_node(frame, Expect::Hello, Private::Hello(reply.to_vec()));
+        self.send_private(client, hello, now, effects);
+        Admission::Hold
+    }
+
+    /// Ends the client's subscriptions at the datastore, and then sends `reply`. A closed connection would not do: the
+    /// datastore notices that later, and until then PUBLISH counts the client. Earlier messages would be lost, too.
+    pub(crate) fn reset_subscriber(
+        &mut self,
+        client: ClientId,
+        reply: &[u8],
+        now: Moment,
+        effects: &mut impl Effects,
+    ) -> Admission {
+        let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
+        state.phase.await_replies();
+        // RESP2 does not mark messages, so `on_push` finds the reply among them.
+        let reset = PrivateRequest::of_node(RESET, Expect::Pushes, Private::Reset(reply.to_vec()));
+        self.send_private(client, reset, now, effects);
+        Admission::Hold
     }
 
     /// Ends the client's transaction, watches and subscriptions.
@@ -264,31 +295,6 @@ impl Coordinator {
         self.sentinel.forget(client);
         effects.drop_private(client);
         effects.drop_replica(client);
-    }
-
-    /// Sends HELLO with the client's version on its private connection.
-    pub(crate) fn say_hello(
-        &mut self,
-        client: ClientId,
-        work: Private,
-        now: Moment,
-        effects: &mut impl Effects,
-    ) -> Admission {
-        let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
-        let frame: &[u8] = match state.session.version() {
-            Version::Resp2 => b"*2\r\n$5\r\nHELLO\r\n$1\r\n2\r\n",
-            Version::Resp3 => b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n",
-        };
-        let hello = PrivateRequest {
-            frame,
-            expect: Expect::Hello,
-            class: CLASS_DATASTORE,
-            kind: Kind::Read,
-            work,
-            transform: ReplyTransform::AsIs,
-        };
-        self.send_private(client, hello, now, effects);
-        Admission::Hold
     }
 
     /// Handles the reply to a transaction, or a reply on a private connection.
@@ -385,6 +391,12 @@ impl Coordinator {
         let Some(state) = client_mut(&mut self.clients, client).filter(|_| !notifications::is_of_own_key(frame)) else {
             return;
         };
+        if let [b'+' | b'-', ..] = frame
+            && let Some(ticket) = state.reply_queue.next_ticket()
+            && let Some(RequestState { work: Work::Private(Private::Reset(_)), .. }) = self.flight.tickets.get(ticket)
+        {
+            return self.on_stateful_reply(ticket, Reply { frame, is_error: false }, now, effects);
+        }
         let subscriptions = state.begun.summary();
         let push = state.begun.on_push(frame);
         let ticket = if push == Push::Answer { state.reply_queue.next_ticket() } else { None };

@@ -72,26 +72,33 @@ fn a_subscription_that_cannot_be_made_is_an_error_and_no_more() {
 }
 
 #[test]
-fn a_reset_lets_the_messages_before_it_arrive() {
-    let mut coordinator = connected("a/r1:0");
+fn a_reset_is_answered_when_the_datastore_has_ended_the_subscriptions() {
     let ask = |coordinator: &mut Coordinator, line| {
         ask_in(coordinator, Recorder::default(), line, |coordinator, request, recorder| {
             coordinator.on_request(CLIENT, request, Moment(0), recorder);
         })
     };
-    ask(&mut coordinator, "HELLO 3");
-    let mut recorder = ask(&mut coordinator, "SUBSCRIBE a");
-    coordinator.on_push(CLIENT, b">3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n", Moment(0), &mut recorder);
-    let mut recorder = ask(&mut coordinator, "RESET");
-    coordinator.on_push(CLIENT, b">3\r\n$7\r\nmessage\r\n$1\r\na\r\n$1\r\nm\r\n", Moment(0), &mut recorder);
-    let leg = recorder.legs.pop().unwrap();
-    coordinator.on_reply(leg, Reply { frame: b"*0\r\n", is_error: false }, Moment(0), &mut recorder);
-    let replies: Vec<&String> = recorder.said.iter().filter(|one| one.starts_with('=')).collect();
-    assert!(
-        matches!(replies[..], [message, reset] if message.contains("message") && reset == "=+RESET"),
-        "{replies:?}"
-    );
-    assert!(coordinator.clients[0].as_ref().is_some_and(|state| state.begun.is_idle()));
+    for (hello, mark) in [("HELLO 2", '*'), ("HELLO 3", '>')] {
+        for confirmation in ["+RESET\r\n", "-ERR unknown command\r\n"] {
+            let mut coordinator = connected("a/r1:0");
+            ask(&mut coordinator, hello);
+            let mut recorder = ask(&mut coordinator, "SUBSCRIBE a");
+            let subscribed = format!("{mark}3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n");
+            coordinator.on_push(CLIENT, subscribed.as_bytes(), Moment(0), &mut recorder);
+            let mut recorder = ask(&mut coordinator, "RESET");
+            assert_eq!(recorder.said, ["private RESET"]);
+            let message = format!("{mark}3\r\n$7\r\nmessage\r\n$1\r\na\r\n$1\r\nm\r\n");
+            coordinator.on_push(CLIENT, message.as_bytes(), Moment(0), &mut recorder);
+            coordinator.on_push(CLIENT, confirmation.as_bytes(), Moment(0), &mut recorder);
+            let replies: Vec<&String> = recorder.said.iter().filter(|one| one.starts_with('=')).collect();
+            assert!(
+                matches!(replies[..], [message, reset] if message.contains("message") && reset == "=+RESET"),
+                "{replies:?}"
+            );
+            assert!(coordinator.clients[0].as_ref().is_some_and(|state| state.begun.is_idle()));
+            assert_eq!(coordinator.in_flight(), 0);
+        }
+    }
 }
 
 #[test]
