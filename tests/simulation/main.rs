@@ -215,6 +215,20 @@ mod tests {
         assert!(total.acknowledged > 0 && total.errors > 0, "the runs try nothing: {total:?}");
     }
 
+    /// In both seeds a node is compared because another one has lost its hints, and it alone has a write.
+    #[test]
+    fn a_suspicion_undoes_no_write_that_all_other_replicas_lack() {
+        let Results { failures, .. } = play([3116033000007, 147118376000014].into_iter(), 2, Options::default());
+        assert!(failures.is_empty(), "{failures:?}");
+    }
+
+    /// One of a datacenter's two racks is catching up, and the other one is cut off.
+    #[test]
+    fn a_quorum_read_stays_in_its_datacenter() {
+        let Results { failures, .. } = play([7000528].into_iter(), 1, Options::default());
+        assert!(failures.is_empty(), "{failures:?}");
+    }
+
     #[test]
     fn reads_from_memory_are_checked() {
         let is_suited =

@@ -10,7 +10,7 @@ use dynomite_protocol::resp::dump;
 use dynomite_protocol::resp::learned;
 use dynomite_protocol::{Database, Key};
 use dynomite_ring::{PeerId, Topology, snitch};
-use dynomite_state::{HintsCall, MissedAt, PauseCall, PauseStatus, PauseStep};
+use dynomite_state::{HintsCall, MissedAt, MissingData, PauseCall, PauseStatus, PauseStep};
 
 use super::catch_up::{BatchContext, CatchUpError, Digest, Healed, Replica, StaleKey, catch_up, postponed};
 use super::pass::{add_hints, in_order, named, receive_digests, request_digests};
@@ -169,7 +169,16 @@ impl BatchContext for Batch<'_> {
             let (replica, at) = (self.target.peer(), MissedAt::of_any_key(self.environment.wall_millis()));
             let hinted: BTreeSet<_> =
                 behind.iter().filter(|stale| stale.replica == replica).map(|stale| stale.key).collect();
-            behind.extend((0..keys.len()).filter(|key| !hinted.contains(key)).map(|key| StaleKey { key, replica, at }));
+            let certain = behind.iter().filter(|stale| stale.at.certainly != 0 && !stale.at.is_of_any_key());
+            let certain: BTreeSet<_> = certain.map(|stale| (stale.key, stale.replica)).collect();
+            // A lost hint is only a suspicion. It must not undo a write that all other replicas are known to lack.
+            let has_only_copy = |key: usize| {
+                let replicas = in_order(&self.topology, self.environment.token(&keys[key]));
+                !self.environment.shared().lacks(MissingData::Keys)
+                    && replicas.into_iter().all(|peer| peer == replica || certain.contains(&(key, peer)))
+            };
+            let suspects = (0..keys.len()).filter(|key| !hinted.contains(key) && !has_only_copy(*key));
+            behind.extend(suspects.map(|key| StaleKey { key, replica, at }));
         }
         Ok(behind)
     }

@@ -163,8 +163,14 @@ impl Coordinator {
         let is_local_quorum = matches!(level, ConsistencyLevel::DcQuorum | ConsistencyLevel::DcSafeQuorum);
         let is_alone =
             is_local_quorum && token.is_some_and(|token| self.fills_second_rack(token, command.kind, effects));
-        let level = if is_alone { ConsistencyLevel::DcOne } else { level };
-        let mut plan = route::plan(query, &self.topology, level, origin, self.settings.route, &health);
+        let (mut level, mut settings) = (level, self.settings.route);
+        if is_alone {
+            level = ConsistencyLevel::DcOne;
+            // The one complete replica is the quorum. Another datacenter may lack what it has acknowledged.
+            settings.remote_reads = false;
+            settings.reads_stay = false;
+        }
+        let mut plan = route::plan(query, &self.topology, level, origin, settings, &health);
         let is_in_progress = |ticket| self.flight.tickets.get(ticket).is_some();
         self.flight.forwarders.failovers.keep_busy(&mut plan, is_in_progress, &health);
         if is_stale {
