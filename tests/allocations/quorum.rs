@@ -7,12 +7,14 @@ use std::time::Instant;
 use dynomite_tests::address::STATS_PORT;
 use dynomite_tests::resp::words;
 use dynomite_tests::{Client, Datastore, Kind, Shape, TIMEOUT, cluster, node, until};
+use nix::sched::{CpuSet, sched_getcpu, sched_setaffinity};
+use nix::unistd::Pid;
 
 use crate::{allocated, start};
 
 /// The command, its clients, and its budgets of allocations and of datastore commands.
 const BUDGETS: [(&str, usize, f64, f64); 4] =
-    [("GET", 1, 12.0, 2.0), ("SET", 1, 25.0, 8.0), ("GET", 50, 2.0, 1.1), ("SET", 50, 4.0, 0.5)];
+    [("GET", 1, 12.0, 2.0), ("SET", 1, 25.0, 8.0), ("GET", 50, 0.8, 1.1), ("SET", 50, 1.4, 0.3)];
 /// The marker's checks, the followers' batches and the reports cost so many allocations and commands a second.
 const PERIODIC: f64 = 2000.0;
 /// Other tasks and a busy machine only add to the counts, so the cheapest of so many parts counts.
@@ -31,7 +33,16 @@ fn connect(address: SocketAddr) -> TcpStream {
     stream
 }
 
+/// Keeps this thread, and the threads and processes that it starts, on one core. The requests of one wake-up share a call, and on
+/// several cores their number depends on where the scheduler puts the client.
+fn use_one_core() {
+    let mut cores = CpuSet::new();
+    cores.set(sched_getcpu().expect("the thread has a core")).expect("the set has room");
+    sched_setaffinity(Pid::from_raw(0), &cores).expect("the thread may stay on its core");
+}
+
 pub fn check() {
+    use_one_core();
     let Some(datastores) = (0..3).map(|_| Datastore::redis()).collect::<Option<Vec<_>>>() else { return };
     let lines = ["replication: log", "workers: 1", "read_consistency: dc_quorum", "write_consistency: dc_quorum"];
     let shape = lines.into_iter().fold(Shape::redis(1, 3, 1), Shape::line);
@@ -51,6 +62,20 @@ pub fn check() {
         client.ask(&format!("SET key {value}"));
         client.ask(&format!("MGET{}", " key".repeat(100)));
         count(&mut direct[0], "keyspace_hits") >= before + 100
+    });
+    // For about a second after its start a follower assumes that clients read it, and applies writes five times as often.
+    until("the followers collect writes", || {
+        let mut executed = || direct[1..].iter_mut().map(|one| count(one, "total_commands_processed")).sum::<usize>();
+        let mut write = |times: usize| {
+            for _ in 0..times {
+                client.ask(&format!("SET key {value}"));
+            }
+        };
+        // A follower applies the first writes after a pause one by one.
+        write(ROUNDS);
+        let (start, before) = (Instant::now(), executed());
+        write(10 * ROUNDS);
+        ((executed() - before) as f64) < PERIODIC * start.elapsed().as_secs_f64()
     });
 
     let mut measured = BUDGETS;

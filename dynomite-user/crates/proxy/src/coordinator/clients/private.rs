@@ -59,7 +59,14 @@ struct PrivateRequest<'a> {
 impl<'a> PrivateRequest<'a> {
     /// Returns a request that changes only the connection, and whose reply the node replaces.
     fn of_node(frame: &'a [u8], expect: Expect, work: Private) -> PrivateRequest<'a> {
-        PrivateRequest { frame, expect, class: CLASS_DATASTORE, kind: Kind::Read, work, transform: ReplyTransform::AsIs }
+        PrivateRequest {
+            frame,
+            expect,
+            class: CLASS_DATASTORE,
+            kind: Kind::Read,
+            work,
+            transform: ReplyTransform::AsIs,
+        }
     }
 }
 
