@@ -2,7 +2,7 @@
 //!
 //! 1. The replica counts its keys each second, and reports the counts. `key_counts` says when they are suspicious.
 //!    Keys that the datastore has evicted since the counts last agreed count as present.
-//! 2. It then asks each witness for a sample of the shard's keys (`samples`), and looks for them when it has the same entries.
+//! 2. It then asks each witness for a sample of the shard's keys (`check`, `samples`), and looks for them when it has the same entries.
 //! 3. If it lacks over half of each sample, it is rebuilt. That rebuild keeps the keys that only this datastore has.
 //!
 //! A flush that `outside_flushes` has noticed needs no suspicious count, and a single missing key proves the loss. If
@@ -12,6 +12,7 @@
 //! The replica serves meanwhile, unless its datastore may just have restarted or was emptied. It begins to be a source only after a new count,
 //! and each batch that reads keys for other replicas counts, too. So the absence of a lost key reaches no other replica.
 
+mod check;
 pub mod outside_flushes;
 pub mod samples;
 
@@ -22,6 +23,7 @@ use bytes::Bytes;
 use dynomite_base::Moment;
 use dynomite_protocol::resp::info_fields::value_of;
 
+use self::check::{Check, Step, Tally};
 use self::outside_flushes::{OutsideFlushes, may_have_keys};
 use self::samples::{Lookup, Samples, is_comparable, push_deadlines};
 use super::Replica;
@@ -30,7 +32,6 @@ use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::datastore::batch::Frames;
 use crate::datastore::eviction::Eviction;
-use crate::datastore::scan::START;
 use crate::model::effect::{ABSENT, integer};
 use crate::model::key_counts::{Class, KeyCounts, MISSING_MIN, OwnCount, scale};
 use crate::model::position::NodeId;
@@ -42,7 +43,6 @@ use crate::state::ReplicaState;
 use crate::state::phase::Phase;
 use crate::transport::message::{Content, Message, Sample};
 use crate::transport::peers::REPORT_PERIOD;
-use crate::transport::pull::{ANSWER_TIMEOUT, Pull};
 use crate::transport::view::View;
 
 const COUNT_PERIOD: Duration = Duration::from_secs(1);
@@ -52,8 +52,6 @@ const NEW_FOR: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_secs(30);
 /// The search for a few keys with deadlines scans all keys, so a pause is at least so many times as long as the check before it.
 const PAUSE_FACTOR: u32 = 20;
-/// A witness has shown enough with so many keys.
-const KEYS_ENOUGH: u64 = 64;
 /// A key counts only if it lives so much longer, since the datastore's clock may differ from the node's.
 const LIFE_MILLIS_MIN: u64 = 2000;
 
@@ -100,50 +98,6 @@ impl ClassState {
         let evicted = (evicted > 0).then(|| evicted.min(self.lacked_before.saturating_add(since)));
         OwnCount { now, before: self.before.max(now), is_new, evicted }
     }
-}
-
-#[derive(Clone)]
-struct Check {
-    class: Class,
-    own: OwnCount,
-    follows_flush: bool,
-    since: Moment,
-    witnesses: Vec<NodeId>,
-    /// The position of the witness of which the fields below speak.
-    at: usize,
-    cursor: Bytes,
-    found: u64,
-    missing: u64,
-    step: Step,
-}
-
-impl Check {
-    fn new(class: Class, own: OwnCount, witnesses: Vec<NodeId>, since: Moment) -> Check {
-        let (cursor, step) = (START, Step::Pulling(Pull::default()));
-        Check { class, own, follows_flush: false, since, witnesses, at: 0, cursor, found: 0, missing: 0, step }
-    }
-
-    /// Returns true if the datastore lacks more keys than it had. A datastore that catches up has got further keys since its count.
-    fn shows_loss(&self, witness_count: u64) -> bool {
-        if self.follows_flush {
-            return self.missing > 0;
-        }
-        let lacking =
-            u128::from(witness_count) * u128::from(self.missing) / u128::from(self.found + self.missing).max(1);
-        self.missing >= MISSING_MIN
-            && (self.missing > self.found
-                || (self.own.is_new || self.own.has_fallen()) && lacking > self.own.now.into())
-    }
-}
-
-#[derive(Clone)]
-enum Step {
-    /// A sample is requested, or is about to be.
-    Pulling(Pull),
-    /// The sample waits until the datastore has its entries.
-    Answered(Box<Sample>, Moment),
-    /// Each witness has shown a loss.
-    Proven,
 }
 
 /// The commands of a batch that serve this file and `samples`, in this order.
@@ -251,7 +205,7 @@ impl Audit {
             return;
         }
         // The count in the report may have been from before a deletion that the log has.
-        let current = [(check.witnesses[check.at], sample.counts.of(check.class))];
+        let current = [(check.witness(), sample.counts.of(check.class))];
         let is_only_witness = check.witnesses.len() == 1;
         let is_refuted =
             !check.own.is_under_half_of(current[0].1) || is_only_witness && check.own.witnesses(&current).is_empty();
@@ -287,7 +241,7 @@ impl Audit {
         if let Some((database, witness)) = next {
             let class = Class { database, has_deadline: false };
             let own = ClassState::default().own_count(counts.of(class), evicted, self.flushes.is_urgent());
-            self.check = Some(Check { follows_flush: true, ..Check::new(class, own, vec![witness], view.now) });
+            self.check = Some(Check::after_flush(class, own, witness, view.now));
         }
         self.check.take_if(|check| has_stale_keys && !check.follows_flush);
         if self.check.is_some() || has_stale_keys {
@@ -314,22 +268,6 @@ impl Audit {
                 let witnesses = own.witnesses(&others.filter(can_answer).collect::<Vec<_>>());
                 self.check = (!witnesses.is_empty()).then(|| Check::new(class, own, witnesses, view.now));
             }
-        }
-    }
-
-    /// Adds the keys of one step, and goes on behind it.
-    fn tally(&mut self, (found, missing): (u64, u64), sample: &Sample, now: Moment) {
-        let Some(check) = &mut self.check else { return };
-        (check.found, check.missing, check.step) =
-            (check.found + found, check.missing + missing, Step::Pulling(Pull::default()));
-        if sample.cursor != START && check.found + check.missing < KEYS_ENOUGH {
-            check.cursor = sample.cursor.clone();
-        } else if !check.shows_loss(sample.counts.of(check.class)) {
-            self.pass(sample, now);
-        } else if check.at + 1 < check.witnesses.len() {
-            (check.at, check.cursor, check.found, check.missing) = (check.at + 1, START, 0, 0);
-        } else {
-            check.step = Step::Proven;
         }
     }
 
@@ -419,7 +357,10 @@ impl Audit {
         let own =
             keys.iter().zip(own).filter(|((key, deadline), _)| is_counted(key, *deadline)).filter_map(|(_, own)| *own);
         let (missing, found): (Vec<i64>, Vec<i64>) = own.partition(|deadline| *deadline == ABSENT);
-        self.tally((found.len() as u64, missing.len() as u64), sample, view.now);
+        let Some(check) = &mut self.check else { return };
+        if check.tally(found.len() as u64, missing.len() as u64, sample) == Tally::NoLoss {
+            self.pass(sample, view.now);
+        }
     }
 
     /// Returns true if a rebuild from this source deletes most keys of this datastore.
@@ -448,14 +389,7 @@ impl Replica {
         if self.session.flight().is_some_and(|flight| flight.inquiry.info_at.is_some()) || self.audit.is_stale {
             return;
         }
-        // A witness that is no longer whole drops the request, and its rebuild may wait for the end of this check.
-        let will_reply = |peer| cx.is_source(peer) && cx.peers.gives_samples(peer, cx.now);
-        let expire = |check: &mut Check| match &mut check.step {
-            Step::Pulling(pull) => pull.expire(ANSWER_TIMEOUT, will_reply, cx),
-            Step::Answered(_, at) => cx.now.since(*at) >= ANSWER_TIMEOUT,
-            Step::Proven => false,
-        };
-        let was_blocking = self.audit.check.take_if(expire).is_some_and(|check| check.own.is_new);
+        let was_blocking = self.audit.check.take_if(|check| check.expire(cx)).is_some_and(|check| check.own.is_new);
         let lacks_witness = cx.now < self.audit.new_until && cx.sources().next().is_none();
         if was_blocking || lacks_witness {
             self.audit.new_until = cx.now + NEW_FOR;
@@ -466,37 +400,20 @@ impl Replica {
             self.audit.has_served_alone = true;
         }
         self.audit.begin_check_if_due(self.repair.queue.stale().wants_any(), cx);
-        if self.audit.check.is_none() && self.session.is_idle() && self.audit.is_outnumbered(cx) {
+        if !self.audit.is_outnumbered(cx) {
+            self.audit.flushes.end_unwitnessed(&self.state, &mut self.repair.losses, cx);
+        } else if self.audit.check.is_none() && self.session.is_idle() {
             return self.on_shortfall(ResyncCause::OutsideFlush, cx);
         }
-        // The flush of the only replica is a flush of all replicas, a complete log brings the keys back, and a cache promises none.
-        if !self.audit.is_outnumbered(cx)
-            && self.audit.flushes.take_unwitnessed(cx)
-            && !cx.is_only_replica()
-            && !self.state.has_complete_log(cx)
-            && !self.state.eviction.evicts_marker()
-        {
-            let why = "another client has flushed this datastore, and no other one has kept its keys";
-            self.repair.losses.report_loss(1, why, cx);
-        }
-        match &mut self.audit.check {
-            Some(Check { step: Step::Pulling(pull), witnesses, at, class, cursor, .. }) if !pull.is_pending() => {
-                let id = cx.random.u64(..);
-                pull.begin(witnesses[*at], id, (), cx.now);
-                cx.send(witnesses[*at], Message::WantSample { id, class: *class, cursor: cursor.clone() });
-            }
-            Some(Check { step: Step::Proven, class, follows_flush, .. }) if self.session.is_idle() => {
-                let why = match class.has_deadline {
-                    _ if *follows_flush => ResyncCause::OutsideFlush,
-                    false => ResyncCause::FewKeys,
-                    true => ResyncCause::FewExpiringKeys,
-                };
+        if let Some(check) = &mut self.audit.check {
+            check.request_sample(cx);
+            if let Some(why) = check.proven_loss()
+                && self.session.is_idle()
+            {
                 self.on_shortfall(why, cx);
             }
-            None if cx.now < self.audit.counts_at && !self.audit.awaits_witness => {
-                self.audit.release_scans(&mut self.repair.server, cx);
-            }
-            _ => {}
+        } else if cx.now < self.audit.counts_at && !self.audit.awaits_witness {
+            self.audit.release_scans(&mut self.repair.server, cx);
         }
     }
 

@@ -23,6 +23,7 @@ use crate::model::entry::Term;
 use crate::model::key_counts::{Class, scale};
 use crate::model::marker::FlushNote;
 use crate::model::position::NodeId;
+use crate::repair::losses::Losses;
 use crate::replica::batches::flight::Flight;
 use crate::state::ReplicaState;
 use crate::state::phase::Phase;
@@ -211,17 +212,21 @@ impl OutsideFlushes {
         !sample.is_suspect && theirs > scale(before, &view.ring.own) / 2 && Rule::OutsideFlush.holds()
     }
 
-    /// Returns true, once, if the datastore has fallen and no other replica can give the keys back or show the flush as intended.
-    pub fn take_unwitnessed(&mut self, view: &View) -> bool {
-        if view.others().any(|member| may_have_keys(member.id, view)) {
-            return false;
+    /// Ends the wait if no other replica can give the keys back or show the flush as intended, and reports a fall as a loss.
+    pub fn end_unwitnessed(&mut self, state: &ReplicaState, losses: &mut Losses, cx: &mut Context) {
+        if cx.others().any(|member| may_have_keys(member.id, cx)) {
+            return;
         }
-        let mut has_any = false;
+        let mut has_fallen = false;
         for suspect in self.suspects.values_mut().filter(|suspect| suspect.compared.is_empty()) {
-            has_any |= suspect.has_fallen;
+            has_fallen |= suspect.has_fallen;
             *suspect = Suspect::default();
         }
-        has_any
+        // The flush of the only replica is a flush of all replicas, a complete log brings the keys back, and a cache promises none.
+        if has_fallen && !cx.is_only_replica() && !state.has_complete_log(cx) && !state.eviction.evicts_marker() {
+            let why = "another client has flushed this datastore, and no other one has kept its keys";
+            losses.report_loss(1, why, cx);
+        }
     }
 
     /// Returns true if the datastore must not serve while it is compared.

@@ -1,0 +1,128 @@
+//! One check of a class of keys: it asks each witness for samples in turn, and counts the keys that the datastore lacks.
+
+use bytes::Bytes;
+use dynomite_base::Moment;
+
+use crate::context::Context;
+use crate::datastore::scan::START;
+use crate::model::key_counts::{Class, MISSING_MIN, OwnCount};
+use crate::model::position::NodeId;
+use crate::repair::resync::ResyncCause;
+use crate::transport::message::{Message, Sample};
+use crate::transport::pull::{ANSWER_TIMEOUT, Pull};
+
+/// A witness has shown enough with so many keys.
+const KEYS_ENOUGH: u64 = 64;
+
+#[derive(Clone)]
+pub struct Check {
+    pub class: Class,
+    pub own: OwnCount,
+    pub follows_flush: bool,
+    pub since: Moment,
+    pub witnesses: Vec<NodeId>,
+    pub step: Step,
+    /// The position of the witness of which the fields below speak.
+    at: usize,
+    cursor: Bytes,
+    found: u64,
+    missing: u64,
+}
+
+#[derive(Clone)]
+pub enum Step {
+    /// A sample is requested, or is about to be.
+    Pulling(Pull),
+    /// The sample waits until the datastore has its entries.
+    Answered(Box<Sample>, Moment),
+    /// Each witness has shown a loss.
+    Proven,
+}
+
+/// The result of one sample.
+#[derive(PartialEq, Eq)]
+pub enum Tally {
+    NoLoss,
+    /// The check goes on with its next `Step`.
+    Open,
+}
+
+impl Check {
+    pub fn new(class: Class, own: OwnCount, witnesses: Vec<NodeId>, since: Moment) -> Check {
+        let (cursor, step) = (START, Step::Pulling(Pull::default()));
+        Check { class, own, follows_flush: false, since, witnesses, at: 0, cursor, found: 0, missing: 0, step }
+    }
+
+    pub fn after_flush(class: Class, own: OwnCount, witness: NodeId, since: Moment) -> Check {
+        Check { follows_flush: true, ..Check::new(class, own, vec![witness], since) }
+    }
+
+    pub fn witness(&self) -> NodeId {
+        self.witnesses[self.at]
+    }
+
+    /// Asks the witness for its next sample, if that is due.
+    pub fn request_sample(&mut self, cx: &mut Context) {
+        let witness = self.witness();
+        if let Step::Pulling(pull) = &mut self.step
+            && !pull.is_pending()
+        {
+            let id = cx.random.u64(..);
+            pull.begin(witness, id, (), cx.now);
+            cx.send(witness, Message::WantSample { id, class: self.class, cursor: self.cursor.clone() });
+        }
+    }
+
+    /// Gives up a request or a sample that has waited for too long. Returns true if it has, which ends the check.
+    pub fn expire(&mut self, cx: &Context) -> bool {
+        // A witness that is no longer whole drops the request, and its rebuild may wait for the end of this check.
+        let will_reply = |peer| cx.is_source(peer) && cx.peers.gives_samples(peer, cx.now);
+        match &mut self.step {
+            Step::Pulling(pull) => pull.expire(ANSWER_TIMEOUT, will_reply, cx),
+            Step::Answered(_, at) => cx.now.since(*at) >= ANSWER_TIMEOUT,
+            Step::Proven => false,
+        }
+    }
+
+    /// Adds the keys of one sample, and chooses the next step.
+    pub fn tally(&mut self, found: u64, missing: u64, sample: &Sample) -> Tally {
+        self.found += found;
+        self.missing += missing;
+        self.step = Step::Pulling(Pull::default());
+        if sample.cursor != START && self.found + self.missing < KEYS_ENOUGH {
+            self.cursor = sample.cursor.clone();
+        } else if !self.shows_loss(sample.counts.of(self.class)) {
+            return Tally::NoLoss;
+        } else if self.at + 1 < self.witnesses.len() {
+            self.at += 1;
+            self.cursor = START;
+            self.found = 0;
+            self.missing = 0;
+        } else {
+            self.step = Step::Proven;
+        }
+        Tally::Open
+    }
+
+    /// Returns the loss that every witness has shown.
+    pub fn proven_loss(&self) -> Option<ResyncCause> {
+        match self.step {
+            Step::Proven if self.follows_flush => Some(ResyncCause::OutsideFlush),
+            Step::Proven if self.class.has_deadline => Some(ResyncCause::FewExpiringKeys),
+            Step::Proven => Some(ResyncCause::FewKeys),
+            Step::Pulling(_) | Step::Answered(..) => None,
+        }
+    }
+
+    /// Returns true if the datastore lacks more keys than it had. A datastore that catches up has got further keys since its count.
+    fn shows_loss(&self, witness_count: u64) -> bool {
+        if self.follows_flush {
+            return self.missing > 0;
+        }
+        let lacking =
+            u128::from(witness_count) * u128::from(self.missing) / u128::from(self.found + self.missing).max(1);
+        self.missing >= MISSING_MIN
+            && (self.missing > self.found
+                || (self.own.is_new || self.own.has_fallen()) && lacking > self.own.now.into())
+    }
+}
