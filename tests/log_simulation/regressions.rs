@@ -97,6 +97,14 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 1_010_008_577, &[], &[]),
     // A datastore's reply is lost while the log overflows.
     (STABLE + 1_010_009_597, &[], &[]),
+    // Only a killed leader has got an extension in time, and its value has the void attempt of a repeated push.
+    (STABLE + 1_110_000_568, &[], &[]),
+    // Deletions of a lost log survive at a replica whose disk fails, and the rebuild brings their keys back.
+    (STABLE + 1_110_005_030, &[], &[]),
+    // A rebuild chooses a source whose clock was ahead, and gets no key from it.
+    (STABLE + 1_110_007_804, &[], &[]),
+    // A removal leaves two replicas, of which one has a clock that is ahead.
+    (STABLE + 1_110_008_021, &[], &[]),
     // A key is evicted, and is written within the last second before its deadline.
     (STABLE + 610_009_999, &[], &[]),
     // All markers are flushed between the execution of a decision and its commit, and its leader later becomes the source.

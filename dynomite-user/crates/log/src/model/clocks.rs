@@ -177,6 +177,14 @@ impl Clocks {
         let minority = members.replicas().count() / 2;
         self.majority = samples.iter().rev().nth(minority).copied().zip(samples.get(minority).copied());
         self.half = samples.get(members.replicas().count().saturating_sub(1) / 2).copied();
+        // A removal can leave too few replicas for a majority. A clock that was found ahead stays so while it leads the others.
+        if self.majority.is_none()
+            && self.verdict == Verdict::Ahead
+            && let Some(half) = self.half
+            && self.own.saturating_sub(half.high) > RIGHT_MICROS
+        {
+            self.majority = Some((half, half));
+        }
         self.judge();
         if self.majority.is_some() || self.is_confirmed(members) {
             self.jumped_at = None;

@@ -266,7 +266,13 @@ impl Repair {
         }
         match evidence.map(|evidence| self.resolve(state, &image.key, evidence, cx)) {
             // The next copy replaces the value, also if the datastore has refused the read.
-            None | Some(Resolution::TakeRemote) => self.queue.learn(&image.key, Facts::EXAMINED, true),
+            None | Some(Resolution::TakeRemote) => {
+                self.queue.learn(&image.key, Facts::EXAMINED, true);
+                // An absent replica may have the unlogged write that this one gives up, and no entry would undo it there.
+                if matches!(evidence, Some(Evidence::Value { is_equal: false, .. })) {
+                    self.queue.learn(&image.key, Facts::WRITTEN, true);
+                }
+            }
             Some(resolution) => {
                 self.keep_local(&image.key, resolution, cx);
                 if let Examination::Deadline(_) = examination {

@@ -55,8 +55,15 @@ impl Repair {
     }
 
     /// Another replica has logged this image.
-    pub fn on_logged_image(&mut self, image: &Effect, now: Moment) {
-        self.publisher.rate.on_image(image, now);
+    pub fn on_logged_image(&mut self, image: &Effect, cx: &mut Context) {
+        self.publisher.rate.on_image(image, cx.now);
+        // The only datastore that has got an extension of this datacenter in time may be a former leader's, with a void write.
+        if let Some(repair) = self.queue.get(&image.key)
+            && repair.extended_to.is_some()
+            && !repair.causes.has(Cause::Remote)
+        {
+            cx.calls.on_void_kept(Some(&image.key), cx.now);
+        }
     }
 
     fn is_search_due(&self, now: Moment) -> bool {

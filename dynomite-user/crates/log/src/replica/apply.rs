@@ -160,7 +160,7 @@ impl Applier<'_> {
                 }
                 Kind::ElementImage => elements.push(effect),
                 Kind::Image => {
-                    self.repair.on_logged_image(&effect, cx.now);
+                    self.repair.on_logged_image(&effect, cx);
                     let deadline = if is_replaced { Some(FAR.cast_unsigned()) } else { effect.head.deadline };
                     copies.push(Restore { deadline, restore: effect, trouble: None, extended_to: None });
                 }
@@ -215,10 +215,14 @@ impl Applier<'_> {
                     } else if dropped == Dropped::Unknown {
                         self.on_unmerged(key.clone(), kind, entry, flight, cx);
                     }
-                    if dropped == Dropped::Unknown && meets_unlogged && kind == Kind::Overwrite {
-                        // The datastore has lost its own writes of the key now, and perhaps later ones that its source has.
-                        self.repair.queue.suspect(&key, Cause::Rebuild, cx);
-                        self.repair.queue.learn(&key, Facts::EXAMINED, true);
+                    if meets_unlogged && kind == Kind::Overwrite {
+                        // The datastore has lost its own writes of the key now, while an absent replica may keep them.
+                        self.repair.queue.suspect(&key, Cause::Unlogged, cx);
+                        if dropped == Dropped::Unknown {
+                            // It may also have lost later writes that its source has.
+                            self.repair.queue.suspect(&key, Cause::Rebuild, cx);
+                            self.repair.queue.learn(&key, Facts::EXAMINED | Facts::WRITTEN, true);
+                        }
                     }
                 }
             }

@@ -167,11 +167,6 @@ impl Replica {
             return;
         }
         let Some(rebuild) = self.state.phase.rebuild_mut() else { return self.find_source(cx) };
-        // A datastore whose clock is ahead lists too few keys. This one then lacks them too, until a better source is there.
-        if let Rebuild::TheirKeys { source, .. } = *rebuild {
-            let ahead_until = cx.peers.last_report(source).map_or(0, |report| report.history.ahead_until);
-            cx.view.clocks.see_ahead_until(ahead_until);
-        }
         match rebuild {
             Rebuild::TheirKeys { source, .. } if !cx.is_source(*source) => self.restart_rebuild(),
             Rebuild::TheirKeys { source, after, cursor, pull, .. } => {
@@ -234,13 +229,16 @@ impl Replica {
     pub fn on_keys(&mut self, id: u64, keys: &[Bytes], next: Bytes, theirs: u64, cx: &mut Context) {
         let has_keys = self.state.phase.survey().keys > 0;
         let Some(step) = self.state.phase.rebuild_mut() else { return };
-        let Rebuild::TheirKeys { cursor, session, pull, .. } = step else { return };
+        let Rebuild::TheirKeys { source, cursor, session, pull, .. } = step else { return };
         if !pull.on_reply(id) {
             return;
         }
         if *session.get_or_insert(theirs) != theirs {
             return self.restart_rebuild();
         }
+        // A datastore whose clock is ahead lists too few keys. This one then lacks them too, until a better source is there.
+        let ahead_until = cx.peers.last_report(*source).map_or(0, |report| report.history.ahead_until);
+        cx.view.clocks.see_ahead_until(ahead_until);
         *cursor = next;
         if *cursor == START {
             *step = if has_keys { Rebuild::OwnKeys(START) } else { Rebuild::Finishing };
