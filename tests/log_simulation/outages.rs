@@ -104,6 +104,29 @@ fn partitioned(disk_factor: u64) -> World {
 }
 
 #[test]
+fn a_cut_just_before_the_version_rises_is_merged_from_the_files() {
+    let mut world = World::new(fastrand::Rng::with_seed(1), &[1, 1]);
+    (world.bytes_max, world.disk_factor, world.jitter) = (LIMIT, LARGE_DISK, 1);
+    world.restart_all(|_| {});
+    world.run(500);
+    world.cuts.extend([(0, 1), (1, 0)]);
+    for at in 0..2 {
+        // The large value ends the file that has the increment.
+        for line in ["INCR sum".to_owned(), format!("SET large{at} {}", "x".repeat(LIMIT / 4))] {
+            world.send(at, at, &words(&line));
+            world.run(30);
+        }
+        assert_eq!(replies(&mut world, at), ":1\r\n+OK\r\n");
+    }
+    world.run(2500);
+    overflow(&mut world, 0);
+    overflow(&mut world, 1);
+    world.cuts.clear();
+    keys(&mut world);
+    assert_eq!((read(&mut world, "GET sum").as_str(), lost(&world)), ("2", 0));
+}
+
+#[test]
 fn a_removed_value_returns_by_an_extension_of_the_other_side_only_with_a_report() {
     for (racks, removal) in [&[1, 1], &[3, 3]].into_iter().flat_map(|racks| [(racks, "HDEL k f"), (racks, "DEL k")]) {
         let (mut world, other) = (start(racks, SMALL_DISK), racks[0]);

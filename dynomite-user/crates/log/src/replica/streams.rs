@@ -237,6 +237,7 @@ impl Replica {
     }
 
     pub fn fetch(&mut self, from: NodeId, cx: &mut Context) {
+        tracing::trace!("asks {} for the entries that it lacks", cx.ring.name(from));
         cx.send(from, self.feed.request(from, self.state.log.logged(), cx.now));
     }
 

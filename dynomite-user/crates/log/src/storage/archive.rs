@@ -225,7 +225,8 @@ impl Archive {
             let is_needed = !unsaved.includes(end) || !lacked.includes(end);
             let fits = size <= limit && self.files.len() - first < FILES_MAX;
             let is_kept = is_needed && fits || pinned.is_some_and(|pinned| !pinned.includes(end));
-            if !is_kept || view.version < Version::HISTORIES {
+            // The oldest version keeps only the files of the memory. A replica may lack those when the version rises.
+            if !is_kept || view.version < Version::HISTORIES && floor.includes(end) {
                 break;
             }
             first -= 1;

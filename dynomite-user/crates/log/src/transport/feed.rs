@@ -36,7 +36,6 @@ impl Feed {
 
     /// Returns the request for the entries after `logged`.
     pub fn request(&mut self, peer: NodeId, logged: &Vector, now: Moment) -> Message {
-        tracing::trace!("asks {peer:?} for the entries that it lacks");
         // The message has no id, so its reply is known by its sender and its first entry.
         self.pull.begin(peer, 0, (), now);
         self.next_source = None;

@@ -189,7 +189,10 @@ impl Replica {
         if cx.out.closes_datastore || self.state.phase.go_on_as_best(best_since, cx) < wait || self.session.is_busy() {
             return;
         }
-        tracing::debug!("becomes the source by the entries and keys of the replicas: {scores:?}");
+        tracing::debug!(
+            "becomes the source by the entries and keys of the replicas: {:?}",
+            scores.iter().map(|(score, id)| (cx.ring.name(*id).to_string(), score)).collect::<Vec<_>>()
+        );
         let has_history = self.state.phase.survey().marker.is_some()
             || cx
                 .reachable()
