@@ -21,20 +21,32 @@ struct Panel {
     columns: &'static [usize],
     /// A dashed line marks this value.
     reference: Option<f64>,
+    /// The values span several orders of magnitude.
+    is_logarithmic: bool,
 }
 
 const PLOTS: [Plot; 2] = [
     Plot {
         file: "throughput.svg",
         legend: &["the cluster of init", "with TLS and a password"],
-        panels: &[Panel { title: "Throughput relative to C Dynomite", columns: &[2, 3], reference: Some(1.0) }],
+        panels: &[Panel {
+            title: "Throughput relative to C Dynomite",
+            columns: &[2, 3],
+            reference: Some(1.0),
+            is_logarithmic: false,
+        }],
     },
     Plot {
         file: "overload.svg",
         legend: &["three racks", "a lone Redis"],
         panels: &[
-            Panel { title: "Longest wait of a light client, ms", columns: &[3, 2], reference: None },
-            Panel { title: "Peak memory of a process, MB", columns: &[5, 4], reference: None },
+            Panel { title: "Longest wait, ms (logarithmic)", columns: &[3, 2], reference: None, is_logarithmic: true },
+            Panel {
+                title: "Peak memory of one node or Redis, MB",
+                columns: &[5, 4],
+                reference: None,
+                is_logarithmic: false,
+            },
         ],
     },
 ];
@@ -106,7 +118,8 @@ impl Panel {
             }
         }
         let greatest = bars.iter().map(|(.., value)| *value).chain(self.reference).fold(f64::MIN_POSITIVE, f64::max);
-        let length_of = |value: f64| (value / greatest * (width - VALUE_WIDTH) as f64).round() as usize;
+        let scaled = |value: f64| if self.is_logarithmic { value.ln_1p() } else { value };
+        let length_of = |value: f64| (scaled(value) / scaled(greatest) * (width - VALUE_WIDTH) as f64).round() as usize;
         writeln!(svg, "<text x='{left}' y='{}' font-weight='bold'>{}</text>", TOP - 16, self.title)?;
         if let Some(value) = self.reference {
             let (x, length) = (left + length_of(value), rows.len() * ROW_HEIGHT);
