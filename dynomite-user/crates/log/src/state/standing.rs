@@ -119,6 +119,7 @@ impl ReplicaState {
         if lost.is_empty() {
             // The history of a source includes the entries that it has skipped, but only this datastore may have their values.
             let has_only_values = view.sources().all(|(_, report)| report.history.has_stale_keys);
+            // Unlike `has_only_lost_log`, this also accepts a former leader whose last decisions are not void.
             let is_intact = self.identity.is_unused() && is_sound && !has_gap && !view.settings.has_memcached();
             return if has_only_values && is_intact { Standing::Ahead } else { Standing::Included };
         }

@@ -37,7 +37,8 @@ impl Replica {
         }
     }
 
-    /// The datastore gets its next entries from the real log, whose floor the recall has not followed.
+    /// The datastore gets its next entries from the real log, whose floor the recall has not followed. The window stays valid
+    /// while the datastore goes on with the same streams, so only a caller that leaves those streams clears it.
     pub fn end_rewind(&mut self) {
         if self.state.rewind.take().is_some() {
             self.recall = Recall::default();
