@@ -18,7 +18,7 @@ use crate::base::key_table::{KeyTable, Part};
 use crate::model::effect::{Effect, FUNCTIONS, Kind, move_into, write_flush};
 use crate::model::entry::Entry;
 use crate::model::position::{Stamp, Vector};
-pub use summary::{Dropped, Summary};
+pub use summary::{Dropped, FromFiles, Summary};
 pub use written::Written;
 
 /// The state apart from the tables.
@@ -181,6 +181,10 @@ impl Reduced {
         if stable.includes(floor) && stable.includes(&extent.to) {
             *self = Reduced::default();
         }
+    }
+
+    pub fn lacks_elements(&self) -> bool {
+        self.extent.as_ref().is_some_and(|extent| extent.lacks_elements)
     }
 
     /// Returns false if there were no stamps of elements.

@@ -7,7 +7,7 @@ use dynomite_base::Moment;
 use dynomite_protocol::Database;
 use smallvec::SmallVec;
 
-use super::reduced::{Reduced, Summary};
+use super::reduced::{FromFiles, Reduced, Summary};
 use super::{History, Merged};
 use crate::model::effect::{Effect, FUNCTIONS, Kind};
 use crate::model::entry::Entry;
@@ -139,18 +139,18 @@ impl Window {
         self.merge_with(None, self.flushed(&effect), entry, effect, now)
     }
 
-    /// The same for an entry that has not seen some reduced ones. `recalled` is that of `Reduced::summary`.
+    /// The same for an entry that has not seen some reduced ones.
     pub fn merge_with_reduced(
         &self,
         reduced: &Reduced,
-        recalled: Option<&History>,
+        from_files: FromFiles<'_>,
         entry: &Entry,
         effect: Effect,
         now: u64,
     ) -> Merged {
         let flushed = reduced.unseen_flush(entry, effect.database).map(Entry::stamp).unwrap_or_default();
         self.merge_with(
-            reduced.summary(entry, &effect, recalled),
+            reduced.summary(entry, &effect, from_files),
             flushed.max(self.flushed(&effect)),
             entry,
             effect,

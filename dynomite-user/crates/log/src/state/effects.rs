@@ -61,6 +61,24 @@ impl ReplicaState {
         self.may_recall() && self.dropped_unseen_by(entry) == Dropped::Unknown && self.log.has_files_after(&entry.seen)
     }
 
+    /// Returns true if an entry has not seen reduced writes, and only the files still know the elements of those.
+    pub fn has_elements_only_in_files(&self, entry: &Entry) -> bool {
+        self.source().reduced.lacks_elements()
+            && self.may_recall()
+            && self.dropped_unseen_by(entry) == Dropped::Reduced
+            && self.log.has_files_after(&entry.seen)
+    }
+
+    /// Returns true if the merge of an entry needs stamps of keys or of elements that the log has forgotten.
+    pub fn needs_stamps_for(&self, entry: &Entry) -> bool {
+        let meets_later_elements = |effect: Effect| {
+            effect.elements().next().is_some()
+                && self.source().reduced.get(&effect.key).is_some_and(|written| written.last > entry.stamp())
+        };
+        self.needs_files_for(entry)
+            || self.has_elements_only_in_files(entry) && entry.effects().any(meets_later_elements)
+    }
+
     /// Returns true if a merge can read dropped entries back from the files. The files of an ancestor have another log.
     #[inline]
     pub fn may_recall(&self) -> bool {

@@ -1,5 +1,5 @@
 //! Reads back from the files what the merge of late effects needs to know of the reduced entries: the updates that the
-//! conflict rules repeat, and the stamps of keys that the log has forgotten.
+//! conflict rules repeat, and the stamps of keys and elements that the log has forgotten.
 //!
 //! One *pass* through the files serves as many keys of the waiting entries as fit in the memory. If the updates for a
 //! single entry do not fit, or the passes take too long, only the updates of the fields and members that no copy can mend are

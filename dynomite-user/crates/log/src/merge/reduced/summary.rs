@@ -25,6 +25,15 @@ pub enum Dropped {
     Unknown,
 }
 
+/// The facts about an effect's key that the files have given back.
+#[derive(Clone, Copy, Default)]
+pub struct FromFiles<'a> {
+    /// The reduced updates with later stamps than the effect.
+    pub updates: Option<&'a History>,
+    /// A table with the stamps of the key's elements, if the log has forgotten those.
+    pub elements: Option<&'a Reduced>,
+}
+
 /// The reduced writes of an effect's key that its entry has not seen.
 pub struct Summary<'a> {
     /// The history has only the elements of that effect, and no effects.
@@ -114,11 +123,12 @@ impl Reduced {
         }
     }
 
-    /// Returns `None` if the entry has seen all reduced writes of the key. `recalled` has those with later stamps.
-    pub fn summary<'a>(&self, entry: &Entry, effect: &Effect, recalled: Option<&'a History>) -> Option<Summary<'a>> {
+    /// Returns `None` if the entry has seen all reduced writes of the key.
+    pub fn summary<'a>(&self, entry: &Entry, effect: &Effect, from_files: FromFiles<'a>) -> Option<Summary<'a>> {
         let written = self.get(&effect.key).filter(|written| !entry.seen.includes(&written.writers))?;
         // The files do not have the writes that another replica has reduced.
-        let recalled = if written.lacks_elements() { None } else { recalled };
+        let recalled = if written.lacks_elements() { None } else { from_files.updates };
+        let table = from_files.elements.unwrap_or(self);
         let mut changes = Changes::default();
         for class in written.classes() {
             changes.latest[class as usize] = written.last;
@@ -126,7 +136,7 @@ impl Reduced {
         changes.latest[Class::Deadline as usize] = written.deadline.0;
         if recalled.is_none() {
             for element in effect.elements() {
-                let Some([overwritten, updated]) = self.stamps_of(&digest(&effect.key, element)) else { continue };
+                let Some([overwritten, updated]) = table.stamps_of(&digest(&effect.key, element)) else { continue };
                 let stamps = changes.elements.entry(effect.command.slice_ref(element)).or_default();
                 stamps[overwriters_of(effect) as usize] = overwritten;
                 stamps[Slot::ReducedUpdate as usize] = updated;
@@ -141,7 +151,7 @@ impl Reduced {
             lives: Lives::of_reduced(&written),
             changes: Some(Box::new(changes)),
         };
-        let lacks_elements = written.lacks_elements() || self.extent.as_ref()?.lacks_elements;
+        let lacks_elements = written.lacks_elements() || table.lacks_elements();
         Some(Summary { history, written, lacks_elements, recalled })
     }
 
@@ -217,7 +227,8 @@ mod tests {
             let mut loaded = Reduced::default();
             reduced.saved().for_each(|saved| loaded.load(saved));
             let (entry, effect) = write(3, late);
-            let merged = crate::merge::Window::default().merge_with_reduced(&loaded, None, &entry, effect, 0);
+            let merged =
+                crate::merge::Window::default().merge_with_reduced(&loaded, FromFiles::default(), &entry, effect, 0);
             let (differs, needs_copy) = (merged.differs, merged.needs_copy());
             let words = merged
                 .effects

@@ -8,7 +8,7 @@ use crate::base::coverage::Branch;
 use crate::base::key_table::KeyTable;
 use crate::base::rules::Rule;
 use crate::context::Context;
-use crate::merge::reduced::{Dropped, Reduced};
+use crate::merge::reduced::{Dropped, FromFiles, Reduced};
 use crate::merge::{Merged, Need};
 use crate::model::effect::{Effect, Kind};
 use crate::model::entry::Entry;
@@ -46,8 +46,11 @@ impl Applier<'_> {
     }
 
     pub fn merge_with_reduced(&self, entry: &Entry, effect: Effect, now: u64) -> Merged {
-        let (reduced, recalled) = (self.reduced_for(entry, &effect), self.recall.get(entry.stamp(), &effect));
-        self.window.merge_with_reduced(reduced, recalled, entry, effect, now)
+        let mut from_files = FromFiles { updates: self.recall.get(entry.stamp(), &effect), elements: None };
+        if self.state.has_elements_only_in_files(entry) {
+            from_files.elements = self.recall.stamps_for(std::iter::once(effect.clone()));
+        }
+        self.window.merge_with_reduced(self.reduced_for(entry, &effect), from_files, entry, effect, now)
     }
 
     /// Returns why the merge of an effect needs updates that are reduced.
@@ -78,7 +81,7 @@ impl Applier<'_> {
 
     fn prepare_stamps(&mut self, entry: &Entry, flight: &Flight, view: &View) -> bool {
         let (log, source) = (&self.state.log, self.state.source());
-        if !self.state.needs_files_for(entry) || !self.recall.covers_stamps() {
+        if !self.recall.covers_stamps() || !self.state.needs_stamps_for(entry) {
             return true;
         }
         if !entry.effects().any(|effect| effect.has_key()) || self.recall.stamps_for(entry.effects()).is_some() {
@@ -93,7 +96,7 @@ impl Applier<'_> {
         for effect in entry.effects() {
             keys.insert(&effect.key, &[]);
         }
-        let following = source.beyond(&flight.applied).filter(|late| self.state.needs_files_for(late));
+        let following = source.beyond(&flight.applied).filter(|late| self.state.needs_stamps_for(late));
         for effect in following.flat_map(|late| late.effects()).take(STAMPS_LOOKAHEAD_EFFECTS) {
             // The table of the stamps has these names again.
             if keys.bytes() > room_for_recall(view) / 3 {

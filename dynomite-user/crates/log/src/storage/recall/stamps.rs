@@ -1,4 +1,4 @@
-//! The stamps of some keys that the log has forgotten, as a pass through the files gives them back.
+//! The forgotten stamps of some keys and of their elements, as a pass through the files gives them back.
 
 use crate::base::key_table::KeyTable;
 use crate::merge::reduced::Reduced;
