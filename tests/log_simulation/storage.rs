@@ -111,6 +111,26 @@ fn without_the_updates_from_the_files_a_partition_loses_writes() {
 }
 
 #[test]
+fn hashes_are_merged_exactly_although_their_fields_and_their_increments_exceed_the_memory() {
+    const ROUNDS: usize = 200;
+    const WRITES: usize = 100;
+    let mut world = start(&[1, 1], LARGE_DISK);
+    cut(&mut world, 1);
+    for round in 0..ROUNDS {
+        for at in [0, 1] {
+            let write = |number| format!("HSET h {at}:{round}:{number} 1 last {at};HINCRBY h sum 1;EXPIRE h 900");
+            send(&mut world, at, &(0..WRITES).map(write).collect::<Vec<_>>().join(";"));
+            world.run(30);
+            assert_eq!(replies(&mut world, at).lines().filter(|line| line.starts_with(':')).count(), 3 * WRITES);
+        }
+    }
+    world.cuts.clear();
+    keys(&mut world);
+    let found = ask(&mut world, 0, 0, "HLEN h;HMGET h sum last");
+    assert_eq!((found.as_str(), lost(&world)), (":40002\r\n*2\r\n$5\r\n40000\r\n$1\r\n1\r\n", 0));
+}
+
+#[test]
 fn a_partition_is_merged_exactly_although_its_keys_and_their_updates_exceed_the_memory() {
     const KEYS: usize = 12_000;
     // With the larger memory only the updates exceed their room.
@@ -345,4 +365,38 @@ fn rate_limiters_of_both_datacenters_are_served_during_the_catch_up() {
     let [right, wrong] = with_and_without(Rule::Remote, || failures((64 << 20, Policy::NoEviction)));
     assert!(right == (0, 0, 0) && wrong.0 > 0, "{right:?} and {wrong:?}");
     assert_eq!([(256 << 10, Policy::NoEviction), (256 << 10, Policy::AllKeys)].map(failures), [(0, 0, 0); 2]);
+}
+
+#[test]
+fn a_decision_waits_for_no_report_while_its_datacenter_catches_up() {
+    let mut world = start(&[3, 3], LARGE_DISK);
+    world.bytes_max = 64 << 20;
+    world.restart_all(|_| {});
+    world.run(4000);
+    cut(&mut world, 3);
+    for _ in 0..60 {
+        send(&mut world, 3, &filler(3));
+        world.run(50);
+    }
+    for node in &mut world.nodes {
+        node.bandwidth = Some(150_000);
+        node.has_fast_local_links = true;
+    }
+    assert_eq!(ask(&mut world, 1, 1, QUORUM), "+OK\r\n");
+    world.cuts.clear();
+    world.run(2000);
+    let mut waits = Vec::new();
+    for count in 1..=200 {
+        let (sent_at, mut reply) = (world.now, String::new());
+        send(&mut world, 1, "INCR n");
+        while reply.is_empty() {
+            world.run(1);
+            reply = replies(&mut world, 1);
+        }
+        assert_eq!(reply, format!(":{count}\r\n"));
+        waits.push(world.now - sent_at);
+        world.run(20);
+    }
+    assert!(status(&world, 0).inflow.unwrap().is_catching_up);
+    assert!(waits.iter().all(|millis| *millis < 50), "{waits:?}");
 }

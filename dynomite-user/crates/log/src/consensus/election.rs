@@ -374,6 +374,13 @@ impl Election {
         before != (self.base.stream, self.committed(store))
     }
 
+    /// Returns the leader, if its next decision waits here for entries of other streams that it has seen.
+    #[inline]
+    pub fn leader_ahead(&self, store: &Store) -> Option<NodeId> {
+        let (leader, append) = self.early.front()?;
+        append.entries.iter().any(|entry| !has_seen(store, entry, append.base.stream)).then_some(*leader)
+    }
+
     /// Tells the leader what this replica has accepted, if that is news.
     pub fn acknowledge(&mut self, is_clean: bool, cx: &mut Context) {
         let has_company = cx.out.messages.iter().any(|(_, envelope)| Some(envelope.to) == self.accepted.1);

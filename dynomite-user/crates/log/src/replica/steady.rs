@@ -28,6 +28,9 @@ impl Replica {
     pub fn accept_arrivals(&mut self, cx: &mut Context) {
         self.accept_entries(cx);
         while self.state.election.accept_appends(&mut self.state.log.store, cx) && self.accept_entries(cx) {}
+        if let Some(leader) = self.state.election.leader_ahead(&self.state.log) {
+            self.fetch_for_decision(leader, cx);
+        }
     }
 
     /// Rolled back decisions taint their keys before the leader is told whether this replica is clean. Replies leave only

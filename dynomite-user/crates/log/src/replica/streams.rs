@@ -241,6 +241,26 @@ impl Replica {
         cx.send(from, self.feed.request(from, self.state.log.logged(), cx.now));
     }
 
+    /// A decision waits for entries that its leader has. In a healthy cluster those are on their way from their origin. But no
+    /// node sends the backlog of another datacenter unasked, and the reports would show its lack only after two periods.
+    #[cold]
+    pub fn fetch_for_decision(&mut self, leader: NodeId, cx: &mut Context) {
+        let is_fed = |id| cx.peers.report(id, cx.now).is_some_and(|report| report.history.is_fed_from_afar);
+        let has_backlog = cx.members.group().any(is_fed) || self.feed.is_fed_from_afar(cx.now);
+        let may_ask = !self.feed.is_fetching() || self.feed.awaits_far_reply(cx);
+        // The leader's last report may be older than those entries.
+        let has_entries = |report: &ReplicaReport| {
+            self.state.log.logged().includes(&report.floor) || self.state.can_fetch_from(report)
+        };
+        if has_backlog
+            && may_ask
+            && self.state.election.leader(cx) == Some(leader)
+            && cx.peers.report(leader, cx.now).is_some_and(has_entries)
+        {
+            self.fetch(leader, cx);
+        }
+    }
+
     /// A replica has sent a report. `before` is its previous one, unless it was not heard for a while.
     pub fn on_report(&mut self, from: NodeId, before: Option<&ReplicaReport>, cx: &mut Context) {
         let Some(report) = cx.view.peers.last_report(from) else { return };
