@@ -506,3 +506,31 @@ fn a_small_datastore_that_evicts_is_not_rebuilt_after_its_restart() {
         assert_eq!(shortfalls(&world), [0, rebuilds, 0], "{used_memory} bytes");
     }
 }
+
+#[test]
+fn replicas_give_each_other_keys_while_only_a_distant_datacenter_has_far_more() {
+    let mut world = crate::outages::start(&[3, 3], crate::outages::LARGE_DISK);
+    world.bytes_max = 64 << 20;
+    world.restart_all(|_| {});
+    world.run(4000);
+    crate::outages::cut(&mut world, 3);
+    write_quickly(&mut world, 3, (0..60).map(|key| format!("SET large{key} {}", "x".repeat(40_000))).collect());
+    write_quickly(&mut world, 3, (0..30).map(|key| format!("SET distant{key} 1 EX 900")).collect());
+    write(&mut world, "short", 30, " PX 4000");
+    write(&mut world, "counter", 1, " EX 900");
+    world.run(2000);
+    for node in &mut world.nodes {
+        node.bandwidth = Some(150_000);
+        node.has_fast_local_links = true;
+    }
+    world.cuts.clear();
+    world.run(4000);
+    let leader = (0..3).find(|at| status(&world, *at).shards_led > 0).unwrap();
+    let (follower, millis) = ((leader + 1) % 3, world.wall_millis(leader));
+    world.nodes[leader].datastore.ask(&[b"DEL", b"counter0"], millis);
+    world.send(follower, 7, &words("INCR counter0"));
+    world.run(100);
+    world.send(leader, 8, &[words(QUORUM), words("GET counter0")].concat());
+    world.run(200);
+    assert_eq!([7, 8].map(|client| replies(&mut world, client)), [":2\r\n", "+OK\r\n$1\r\n2\r\n"]);
+}

@@ -64,7 +64,7 @@ impl KeyCounts {
 }
 
 /// The counts of one class at this replica.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub struct OwnCount {
     pub now: u64,
     /// The greatest count since this replica has last agreed with the others.

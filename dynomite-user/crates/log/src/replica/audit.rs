@@ -146,8 +146,7 @@ impl Audit {
             // No check runs yet. A rebuild that keeps unlogged writes would take each flushed key for a deletion.
             return self.flushes.has_suspects();
         }
-        let doubts = |check: &Check| check.own.is_new || check.own.has_fallen() || check.follows_flush;
-        self.awaits_witness || self.check.as_ref().is_some_and(doubts)
+        self.awaits_witness || self.check.as_ref().is_some_and(Check::doubts_absence)
     }
 
     /// Returns true if a flush has left the datastore with under half of the keys of a replica that needs a source.
@@ -210,10 +209,16 @@ impl Audit {
         let is_refuted =
             !check.own.is_under_half_of(current[0].1) || is_only_witness && check.own.witnesses(&current).is_empty();
         if is_refuted && !check.follows_flush {
-            self.classes.entry(check.class).or_default().checks_at = [now + REPORT_PERIOD; 2];
-            self.check = None;
+            self.withdraw_check(now);
         } else {
             check.step = Step::Answered(sample, now);
+        }
+    }
+
+    /// Ends a check whose counts no longer hold. The next reports may cause another one.
+    fn withdraw_check(&mut self, now: Moment) {
+        if let Some(check) = self.check.take() {
+            self.classes.entry(check.class).or_default().checks_at = [now + REPORT_PERIOD; 2];
         }
     }
 
@@ -286,19 +291,24 @@ impl Audit {
         let gives_keys = gives_keys && self.is_audited(&state.phase, view);
         // The first marker of a whole datastore must say whether it was flushed during its rebuild.
         let ends_rebuild = state.phase.checks_own_keys() && flight.batch.count() > 0;
+        let sample = match &self.check {
+            Some(Check { step: Step::Answered(sample, _), .. }) if flight.applied.includes(&sample.taken) => {
+                Some(sample.clone())
+            }
+            _ => None,
+        };
+        let needs_counts = sample.is_some() && self.check.as_ref().is_some_and(Check::may_be_low_point);
         let is_due =
             self.counts_at <= view.now || self.is_stale && state.phase.is_whole() || gives_keys || ends_rebuild;
-        if self.counts.is_some() && (is_due || self.samples.needs_counts()) {
+        if self.counts.is_some() && (is_due || needs_counts || self.samples.needs_counts()) {
             (flight.inquiry.info_at, self.counts_at) = (Some(view.wall_micros), view.now + COUNT_PERIOD);
             let words = [&b"INFO"[..], b"keyspace", b"persistence", b"server", b"commandstats", b"stats"];
             flight.flush_check.on_info_planned();
             flight.batch.push_words(&words[..words.len() - usize::from(!state.eviction.evicts())]);
         }
-        if let Some(Check { step: Step::Answered(sample, _), .. }) = &self.check
-            && flight.applied.includes(&sample.taken)
-        {
+        if let Some(sample) = sample {
             push_deadlines(sample.keys.iter().map(|(key, _)| key), &mut flight.batch, view);
-            flight.inquiry.sample = Some(sample.clone());
+            flight.inquiry.sample = Some(sample);
         }
         flight.inquiry.lookups = self.samples.plan_lookups(&state.phase, flight, view);
     }
@@ -358,8 +368,11 @@ impl Audit {
             keys.iter().zip(own).filter(|((key, deadline), _)| is_counted(key, *deadline)).filter_map(|(_, own)| *own);
         let (missing, found): (Vec<i64>, Vec<i64>) = own.partition(|deadline| *deadline == ABSENT);
         let Some(check) = &mut self.check else { return };
+        let count = self.counts.as_ref().map_or(0, |counts| counts.of(check.class));
         if check.tally(found.len() as u64, missing.len() as u64, sample) == Tally::NoLoss {
             self.pass(sample, view.now);
+        } else if check.has_recovered(count, sample.counts.of(check.class)) {
+            self.withdraw_check(view.now);
         }
     }
 
@@ -406,6 +419,7 @@ impl Replica {
             return self.on_shortfall(ResyncCause::OutsideFlush, cx);
         }
         if let Some(check) = &mut self.audit.check {
+            check.compare_nearby(self.audit.counts.as_ref().map_or(0, |counts| counts.of(check.class)), cx);
             check.request_sample(cx);
             if let Some(why) = check.proven_loss()
                 && self.session.is_idle()

@@ -10,6 +10,7 @@ use crate::model::position::NodeId;
 use crate::repair::resync::ResyncCause;
 use crate::transport::message::{Message, Sample};
 use crate::transport::pull::{ANSWER_TIMEOUT, Pull};
+use crate::transport::view::View;
 
 /// A witness has shown enough with so many keys.
 const KEYS_ENOUGH: u64 = 64;
@@ -19,6 +20,8 @@ pub struct Check {
     pub class: Class,
     pub own: OwnCount,
     pub follows_flush: bool,
+    /// Only another datacenter has far more keys.
+    is_shared_nearby: bool,
     pub since: Moment,
     pub witnesses: Vec<NodeId>,
     pub step: Step,
@@ -50,7 +53,19 @@ pub enum Tally {
 impl Check {
     pub fn new(class: Class, own: OwnCount, witnesses: Vec<NodeId>, since: Moment) -> Check {
         let (cursor, step) = (START, Step::Pulling(Pull::default()));
-        Check { class, own, follows_flush: false, since, witnesses, at: 0, cursor, found: 0, missing: 0, step }
+        Check {
+            class,
+            own,
+            follows_flush: false,
+            is_shared_nearby: false,
+            since,
+            witnesses,
+            at: 0,
+            cursor,
+            found: 0,
+            missing: 0,
+            step,
+        }
     }
 
     pub fn after_flush(class: Class, own: OwnCount, witness: NodeId, since: Moment) -> Check {
@@ -61,6 +76,31 @@ impl Check {
         self.witnesses[self.at]
     }
 
+    /// Returns true while a key that the datastore lacks may be a lost one.
+    pub fn doubts_absence(&self) -> bool {
+        self.own.is_new || self.follows_flush || self.own.has_fallen() && !self.is_shared_nearby
+    }
+
+    /// Keys that expire lower the counts of all replicas nearby, and a distant witness may just be ahead. Its sample waits for
+    /// its backlog, and the requests of this datacenter must get their copies meanwhile. `now` is the present count.
+    pub fn compare_nearby(&mut self, now: u64, view: &View) {
+        let own = OwnCount { now, ..self.own };
+        let mut near = view.sources().filter(|(member, _)| view.is_near(member.id)).peekable();
+        if !view.is_near(self.witness()) && near.peek().is_some() {
+            self.is_shared_nearby |= near.all(|(_, report)| !own.is_under_half_of(report.history.keys.of(self.class)));
+        }
+    }
+
+    /// Short-lived keys come and go in bursts, and the search for them scans all keys. So a check of those needs new counts.
+    pub fn may_be_low_point(&self) -> bool {
+        self.class.has_deadline && !self.own.is_new && self.own.has_fallen() && self.missing == 0
+    }
+
+    /// Returns true if the fall was only a low point. `now` and `witness_count` are the counts at the position of a sample.
+    pub fn has_recovered(&self, now: u64, witness_count: u64) -> bool {
+        self.may_be_low_point() && !OwnCount { now, ..self.own }.is_under_half_of(witness_count)
+    }
+
     /// Asks the witness for its next sample, if that is due.
     pub fn request_sample(&mut self, cx: &mut Context) {
         let witness = self.witness();
@@ -68,6 +108,7 @@ impl Check {
             && !pull.is_pending()
         {
             let id = cx.random.u64(..);
+            tracing::debug!("asks {} for a sample of keys: {:?} has {:?}", cx.ring.name(witness), self.class, self.own);
             pull.begin(witness, id, (), cx.now);
             cx.send(witness, Message::WantSample { id, class: self.class, cursor: self.cursor.clone() });
         }
@@ -124,5 +165,26 @@ impl Check {
         self.missing >= MISSING_MIN
             && (self.missing > self.found
                 || (self.own.is_new || self.own.has_fallen()) && lacking > self.own.now.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_fall_of_the_keys_with_deadlines_can_be_a_low_point() {
+        let cases = [
+            ((true, false, 0), 20, true),
+            ((true, false, 0), 9, false),
+            ((true, false, 1), 20, false),
+            ((true, true, 0), 20, false),
+            ((false, false, 0), 20, false),
+        ];
+        for (case @ (has_deadline, is_new, missing), now, expected) in cases {
+            let own = OwnCount { now: 0, before: 20, is_new, evicted: None };
+            let check = Check::new(Class { database: 0, has_deadline }, own, vec![NodeId(1)], Moment::default());
+            assert_eq!(Check { missing, ..check }.has_recovered(now, 20), expected, "{case:?}, {now} keys");
+        }
     }
 }
