@@ -379,13 +379,20 @@ fn balance(reports: &Reports<'_>, found: &mut Findings) {
             let (keys, memory) = (datastore.keys, datastore.memory_bytes);
             if is_above(keys, |of| of.keys, BALANCE_KEYS) || is_above(memory, |of| of.memory_bytes, BALANCE_BYTES) {
                 let owned = member.share * 100.0;
+                let has_other_limit =
+                    |other: &api::Datastore| other.evicts && other.memory_bytes_max != datastore.memory_bytes_max;
+                let advice = if nodes.iter().any(|(_, other)| has_other_limit(other)) {
+                    "give the datastores of the rack the same maxmemory"
+                } else {
+                    "run `dynomite admin rebalance`, or look for large keys"
+                };
                 found.warning(
                     &member.address(),
                     format!(
                         "it has more than the others of its rack: {keys} keys, {}, {owned:.0} % of the ring",
                         bytes(memory)
                     ),
-                    "run `dynomite admin rebalance`, or look for large keys",
+                    advice,
                 );
             }
         }

@@ -34,6 +34,15 @@ fn finds(line: &str, change: impl FnOnce(&mut NodeReport)) {
 }
 
 #[test]
+fn no_rebalance_is_suggested_for_caches_of_different_sizes() {
+    let text = lines(|member| {
+        let smaller = api::Datastore { keys: 3000, memory_bytes_max: 1 << 20, evicts: true, ..Default::default() };
+        member.report.as_mut().unwrap().datastore = Some(smaller);
+    });
+    assert!(text.contains("the same maxmemory") && !text.contains("rebalance"), "{text}");
+}
+
+#[test]
 fn the_removal_of_a_node_is_suggested_only_while_no_key_waits_for_a_copy() {
     let action = |keys_in_doubt| {
         let mut report = NodeReport::default();

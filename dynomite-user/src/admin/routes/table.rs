@@ -166,7 +166,8 @@ pub static ROUTES: &[HttpRoute] = &[
     change(
         "/v1/log-level",
         &[required("level", "0-11")],
-        "0: almost nothing, 5: errors, warnings and notices, 8: every connection, 11: everything (slow)",
+        "0: almost nothing, 5: errors, warnings and notices, 7: the log's roles and phases, 8: every connection, \
+         9: each key's repair, 11: everything (slow)",
         v1::set_log_level,
     ),
     read(
