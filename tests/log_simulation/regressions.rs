@@ -73,6 +73,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 610_009_960, &[], &[]),
     // A write is repeated after a hand-over, and the new leader has just inherited the extension of another key.
     (STABLE + 1_010_000_055, &[], &[]),
+    // A replica gives way to one that has skipped the same overwrite, which a third replica has.
+    (STABLE + 1_310_002_148, &[], &[]),
     // All markers are flushed, and no key is.
     (STABLE + 1_010_000_063, &[], &[]),
     // A flushed datastore begins a rebuild, and loses its source.

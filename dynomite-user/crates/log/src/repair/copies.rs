@@ -21,7 +21,9 @@ use crate::model::position::{NodeId, Vector};
 use crate::model::trouble::Trouble;
 use crate::state::ReplicaState;
 use crate::state::phase::SUPPLY_TIME;
+use crate::storage::stale::Staleness;
 use crate::transport::message::{Content, Image, ReplicaReport};
+use crate::transport::pull::ANSWER_TIMEOUT;
 use crate::transport::view::View;
 
 /// A replica with a worse value lets the others keep theirs first, for so long.
@@ -137,6 +139,14 @@ impl Repair {
             match self.resolve(state, &image.key, offer, view) {
                 Resolution::TakeRemote => accepted.push(image),
                 Resolution::GiveWay { loses_writes } => {
+                    // Both have skipped writes of the key, which a third replica may have.
+                    if skipped == Skipped::Updates
+                        && self.queue.stale().get(&image.key) == Some(Staleness::Behind)
+                        && let Some(third) = self.third_source(&image.key, from, view)
+                    {
+                        self.queue.set_source(&image.key, third, view.now + ANSWER_TIMEOUT);
+                        continue;
+                    }
                     if loses_writes {
                         self.losses.on_overruled(&image.key);
                     }
@@ -156,6 +166,12 @@ impl Repair {
             }
         }
         self.fetcher.hold(accepted, taken, view.now);
+    }
+
+    /// Returns another replica that was not asked for a key yet, unless the key has waited for such a replica before.
+    fn third_source(&self, key: &[u8], sender: NodeId, view: &View) -> Option<NodeId> {
+        let attempts = self.queue.get(key)?.attempts().filter(|attempts| attempts.source.is_none())?;
+        view.sources().map(|(member, _)| member.id).find(|id| *id != sender && !attempts.tried.contains(id))
     }
 
     /// Returns what the sender of this report may have skipped of a key. A reply does not name the stale keys.
