@@ -5,7 +5,7 @@ use dynomite_tests::resp::words;
 
 use crate::datastore::Policy;
 use crate::histories::{QUORUM, status, values, with_and_without};
-use crate::outages::{LARGE_DISK, counts, cut, lost, overflow_keys, read, start};
+use crate::outages::{LARGE_DISK, count_keys, counts, cut, lost, overflow_keys, read, start};
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
@@ -158,6 +158,30 @@ fn a_partition_is_merged_exactly_although_its_keys_and_their_updates_exceed_the_
         let wrong = (0..KEYS).filter(|key| read(&mut world, &format!("GET n{key}")) != "11").count();
         assert_eq!(wrong, 0, "{bytes_max} bytes");
     }
+}
+
+#[test]
+fn a_backlog_that_meets_forgotten_keys_needs_no_pass_through_the_files_for_each_answer() {
+    const KEYS: usize = 40_000;
+    let mut world = start(&[1, 1], LARGE_DISK);
+    cut(&mut world, 1);
+    for first in (0..KEYS).step_by(100) {
+        for at in [0, 1] {
+            let lines: Vec<_> = (first..first + 100).map(|key| format!("SET {at}:{key} {}", "x".repeat(100))).collect();
+            send(&mut world, at, &lines.join(";"));
+        }
+        let (began, mut confirmed) = (world.now, 0);
+        while confirmed < 200 {
+            assert!(world.now < began + 2000);
+            world.run(10);
+            confirmed += [0, 1].map(|at| replies(&mut world, at)).concat().matches("+OK").count();
+        }
+    }
+    world.cuts.clear();
+    world.run(20_000);
+    assert_eq!(([0, 1].map(|at| count_keys(&mut world, at)), lost(&world)), ([2 * KEYS as i64; 2], 0));
+    let reads = world.nodes[0].file_bytes_read / (KEYS * 100);
+    assert!(reads < 16, "the files were read {reads} times");
 }
 
 #[test]

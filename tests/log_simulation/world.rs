@@ -56,6 +56,8 @@ pub struct Node {
     /// The time that a batch with DUMP takes, and the number of such batches.
     pub dump_millis: u64,
     pub dumps: u64,
+    /// The bytes that the writer has read back from its files, a piece at a time.
+    pub file_bytes_read: usize,
     is_dumping: bool,
     /// The error of its wall clock, which the datastore shares.
     pub skew: i64,
@@ -457,9 +459,9 @@ impl World {
             node.writer.iter_mut().for_each(|writer| writer.on_older_files(shard, &node.files.read_last(shard, count)));
         }
         for (shard, piece) in output.pieces {
-            node.writer
-                .iter_mut()
-                .for_each(|writer| writer.on_file_piece(shard, piece, node.files.piece(shard, piece)));
+            let bytes = node.files.piece(shard, piece);
+            node.file_bytes_read += bytes.len();
+            node.writer.iter_mut().for_each(|writer| writer.on_file_piece(shard, piece, bytes));
         }
         if output.lists_keys {
             node.listing = Some(Listing::default());

@@ -85,11 +85,11 @@ impl Replica {
         if view.now < self.session.transfer_ends_at && Rule::Progress.holds() {
             return false;
         }
-        // A flush in steps takes as long at each replica, and so would a script.
+        // A flush in steps takes as long at each replica, and so would a script or a pass through the files.
         let runs_script = self.session.flight().is_some_and(|flight| flight.scripts.is_some());
         // The leader's own decisions count as applied only with the next batch, but its datastore has them.
         let oldest = self.state.log.beyond(&self.state.applied).find(|entry| !self.state.speculation.includes(entry));
-        let oldest = oldest.filter(|_| self.listing.is_none() && !runs_script);
+        let oldest = oldest.filter(|_| self.listing.is_none() && !runs_script && self.recall.walk().is_none());
         let oldest = oldest.filter(|entry| self.state.log.age_of(entry, view.now) >= view.extended(LAG_MAX));
         let mut near = view.members.group().filter_map(|id| view.peers.report(id, view.now));
         oldest.is_some_and(|entry| {

@@ -19,6 +19,7 @@ use crate::model::position::{NodeId, Origin, Vector};
 use crate::model::version::Version;
 use crate::repair::resync::ResyncCause;
 use crate::state::ReplicaState;
+use crate::storage::recall::room_for_recall;
 use crate::storage::record::Record;
 use crate::transport::message::{Content, ReplicaReport};
 use crate::transport::view::View;
@@ -164,13 +165,23 @@ impl Replica {
         }
         let Some(source) = self.feed.next_source else { return };
         self.feed.is_paced = self.state.phase.is_whole() && self.session.obstacle(cx.now).is_none();
-        let is_crowded =
-            self.state.log.memory() > cx.bytes_max / 2 && !self.state.applied.includes(self.feed.fetched_after());
+        // A pass through the files serves only the entries in memory, so a pass for each answer would take hours.
+        let looks_ahead = self.recall.has_stamps() && self.state.log.bytes() < room_for_recall(cx);
+        let is_crowded = self.state.log.memory() > cx.bytes_max / 2
+            && !self.state.applied.includes(self.feed.fetched_after())
+            && !looks_ahead;
         if !cx.is_near(source) && cx.has_forerunner() {
             self.feed.next_source = None;
         } else if !(is_crowded && self.feed.is_paced) {
             self.fetch(source, cx);
         }
+    }
+
+    /// Returns true if the replica limits the entries that it has fetched itself, so that its log need not drop them.
+    pub fn paces_fetches(&self, view: &View) -> bool {
+        let has_looked_ahead =
+            self.recall.has_stamps() && self.state.log.bytes() < view.bytes_max + room_for_recall(view);
+        self.feed.is_paced && (self.feed.is_fetching() || has_looked_ahead)
     }
 
     fn accept(&mut self, entry: Arc<Entry>, cx: &mut Context) {

@@ -124,6 +124,11 @@ impl Recall {
         !matches!(self.stamps, RecalledStamps::GivenUp) && Rule::RecallStamps.holds()
     }
 
+    /// Returns true if a merge has needed forgotten stamps. The entries that follow will probably need further passes.
+    pub fn has_stamps(&self) -> bool {
+        matches!(self.stamps, RecalledStamps::Reading(_) | RecalledStamps::Complete(_))
+    }
+
     pub fn has_room(&self, wanted: &Wanted) -> bool {
         self.keys_max.is_none_or(|max| wanted.count < max)
     }

@@ -74,10 +74,6 @@ impl Feed {
         }
     }
 
-    pub fn paces_fetches(&self) -> bool {
-        self.is_fetching() && self.is_paced
-    }
-
     pub fn is_fed_from_afar(&self, now: Moment) -> bool {
         self.fed_from_afar.is_some_and(|at| now.since(at) < FETCH_TIMEOUT)
     }

@@ -78,7 +78,7 @@ impl Replica {
             self.state.log.reduced.on_stable(&checkpoint.everywhere, self.state.log.store.floor());
         }
         let oldest = self.state.log.waiting_since(self.state.log.floor());
-        if !self.state.log.overflows(self.feed.paces_fetches(), cx) {
+        if !self.state.log.overflows(self.paces_fetches(cx), cx) {
             return;
         }
         if oldest.is_some_and(|since| cx.now.since(since) >= OVERFLOW_AFTER) {
@@ -94,7 +94,7 @@ impl Replica {
 
     /// Other replicas may go on to take writes, so at the limit this one drops the same entries.
     fn follow_floors(&mut self, cx: &mut Context) {
-        if self.state.log.overflows(self.feed.paces_fetches(), cx) {
+        if self.state.log.overflows(self.paces_fetches(cx), cx) {
             let mut dropped = Vector::default();
             cx.reachable().for_each(|(_, report)| dropped.join(&report.floor));
             self.overflow(&dropped, cx);
