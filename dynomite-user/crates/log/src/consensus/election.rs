@@ -361,8 +361,7 @@ impl Election {
             let is_complete = accepted.number >= append.previous.0 + append.entries.len() as u64;
             let is_on_its_way = || {
                 let first = self.early.get(unseen).map_or(&append, |(_, first)| first);
-                let lacks_seen = |entry: &Arc<Entry>| !has_seen(store, entry, first.base.stream);
-                first.entries.iter().any(lacks_seen) && cx.peers.behind_backlog(cx.now).next().is_some()
+                lacks_seen(store, first) && cx.peers.behind_backlog(cx.now).next().is_some()
             };
             if is_complete || !is_on_its_way() {
                 accepted.round = accepted.round.max(append.round);
@@ -378,7 +377,7 @@ impl Election {
     #[inline]
     pub fn leader_ahead(&self, store: &Store) -> Option<NodeId> {
         let (leader, append) = self.early.front()?;
-        append.entries.iter().any(|entry| !has_seen(store, entry, append.base.stream)).then_some(*leader)
+        lacks_seen(store, append).then_some(*leader)
     }
 
     /// Tells the leader what this replica has accepted, if that is news.
@@ -450,6 +449,11 @@ impl Election {
 /// Returns true if the log has the entries of other streams that a decision has seen.
 fn has_seen(store: &Store, decision: &Entry, stream: Origin) -> bool {
     decision.seen.iter().all(|(origin, number)| origin == stream || store.logged().get(origin) >= number)
+}
+
+/// Returns true if a decision of this append has seen entries that the log lacks.
+fn lacks_seen(store: &Store, append: &Append) -> bool {
+    append.entries.iter().any(|entry| !has_seen(store, entry, append.base.stream))
 }
 
 /// A call that a decision names was executed, also if this replica does not follow that stream yet.

@@ -176,10 +176,8 @@ impl Repair {
         // A forerunner that is being rebuilt may wait for this replica's scan, which waits for the stale keys.
         let has_forerunner = cx.forerunners().any(|one| one.content == Content::Whole || !state.phase.is_whole());
         Branch::RebuildingForerunner.record_if(|| has_stale && !has_forerunner && cx.has_forerunner());
-        let is_fed = |id| cx.peers.report(id, cx.now).is_some_and(|report| report.history.is_fed_from_afar);
         // The later replicas wait for one that is fed itself, so it must not wait for them.
-        let follows_other =
-            if feed.is_fed_from_afar(cx.now) { cx.has_forerunner() } else { cx.members.group().any(is_fed) };
+        let follows_other = if feed.is_fed_from_afar(cx.now) { cx.has_forerunner() } else { cx.has_fed_neighbour() };
         let is_catching_up = feed.is_fetching() || follows_other;
         // The datacenter gets the keys of a long outage or a rebuild over the distance once.
         let is_due = |repair: &KeyRepair, is_near: bool| match repair.staleness {

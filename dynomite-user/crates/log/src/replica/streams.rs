@@ -256,8 +256,7 @@ impl Replica {
     /// node sends the backlog of another datacenter unasked, and the reports would show its lack only after two periods.
     #[cold]
     pub fn fetch_for_decision(&mut self, leader: NodeId, cx: &mut Context) {
-        let is_fed = |id| cx.peers.report(id, cx.now).is_some_and(|report| report.history.is_fed_from_afar);
-        let has_backlog = cx.members.group().any(is_fed) || self.feed.is_fed_from_afar(cx.now);
+        let has_backlog = cx.has_fed_neighbour() || self.feed.is_fed_from_afar(cx.now);
         let may_ask = !self.feed.is_fetching() || self.feed.awaits_far_reply(cx);
         // The leader's last report may be older than those entries.
         let has_entries = |report: &ReplicaReport| {

@@ -215,6 +215,12 @@ impl View {
         self.forerunners().next().is_some()
     }
 
+    /// The same for any other replica of this datacenter, also a later one.
+    pub fn has_fed_neighbour(&self) -> bool {
+        let mut reports = self.members.group().filter_map(|id| self.peers.report(id, self.now));
+        reports.any(|report| report.history.is_fed_from_afar)
+    }
+
     pub fn forerunners(&self) -> impl Iterator<Item = &ReplicaReport> {
         let earlier = self.members.group().take_while(|id| *id != self.id);
         earlier.filter_map(|id| self.peers.report(id, self.now)).filter(|report| report.history.is_fed_from_afar)
