@@ -179,6 +179,7 @@ impl Replica {
 
     /// Returns true if the replica limits the entries that it has fetched itself, so that its log need not drop them.
     pub fn paces_fetches(&self, view: &View) -> bool {
+        // The entries that `continue_fetch` has taken ahead come on top of a full log.
         let has_looked_ahead =
             self.recall.has_stamps() && self.state.log.bytes() < view.bytes_max + room_for_recall(view);
         self.feed.is_paced && (self.feed.is_fetching() || has_looked_ahead)
@@ -257,13 +258,13 @@ impl Replica {
     #[cold]
     pub fn fetch_for_decision(&mut self, leader: NodeId, cx: &mut Context) {
         let has_backlog = cx.has_fed_neighbour() || self.feed.is_fed_from_afar(cx.now);
-        let may_ask = !self.feed.is_fetching() || self.feed.awaits_far_reply(cx);
+        // The decision must not wait for a reply that comes over the distance.
+        let should_ask = if self.feed.is_fetching() { self.feed.awaits_far_reply(cx) } else { has_backlog };
         // The leader's last report may be older than those entries.
         let has_entries = |report: &ReplicaReport| {
             self.state.log.logged().includes(&report.floor) || self.state.can_fetch_from(report)
         };
-        if has_backlog
-            && may_ask
+        if should_ask
             && self.state.election.leader(cx) == Some(leader)
             && cx.peers.report(leader, cx.now).is_some_and(has_entries)
         {
@@ -302,16 +303,6 @@ impl Replica {
         self.feed.expire(cx);
         self.repair.follow_list(&self.state, cx);
         if self.feed.is_fetching() {
-            // The leader's decisions wait here for the entries that it has seen, so those must not come over the distance.
-            if self.feed.awaits_far_reply(cx)
-                && let Some(leader) = self.state.election.leader(cx)
-                && self.streams.ahead.contains(&leader)
-            {
-                self.streams.ahead.retain(|id| *id != leader);
-                if cx.peers.report(leader, cx.now).is_some_and(|report| self.state.can_fetch_from(report)) {
-                    self.fetch(leader, cx);
-                }
-            }
             return;
         }
         let (logged, ahead) = (self.state.log.logged(), std::mem::take(&mut self.streams.ahead));
