@@ -133,7 +133,7 @@ impl Audit {
     /// Returns why the datastore must not serve. `is_apart`: it has served during an outage, which explains other counts.
     pub fn obstacle(&self, is_apart: bool) -> Option<&'static str> {
         let is_explained = is_apart || self.has_served_alone;
-        if self.check.as_ref().is_some_and(|check| check.own.is_new && (check.follows_flush || !is_explained)) {
+        if self.check.as_ref().is_some_and(|check| check.own.is_new && (check.follows_flush() || !is_explained)) {
             return Some("the datastore has few keys, and is being compared with another replica");
         }
         (self.awaits_witness && self.flushes.is_urgent() && Rule::AbsentWitness.holds())
@@ -208,7 +208,7 @@ impl Audit {
         let is_only_witness = check.witnesses.len() == 1;
         let is_refuted =
             !check.own.is_under_half_of(current[0].1) || is_only_witness && check.own.witnesses(&current).is_empty();
-        if is_refuted && !check.follows_flush {
+        if is_refuted && !check.follows_flush() {
             self.withdraw_check(now);
         } else {
             check.step = Step::Answered(sample, now);
@@ -224,9 +224,9 @@ impl Audit {
 
     /// Ends the check without a loss.
     fn pass(&mut self, sample: &Sample, now: Moment) {
-        let Some(Check { class, own, since, follows_flush, witnesses, .. }) = self.check.take() else { return };
-        if follows_flush {
-            return self.flushes.on_compared(class.database, witnesses[0], sample);
+        let Some(check @ Check { class, own, since, .. }) = self.check.take() else { return };
+        if check.follows_flush() {
+            return self.flushes.on_compared(class.database, check.witness(), sample);
         }
         let (pause, state) = (now.since(since) * PAUSE_FACTOR, self.classes.entry(class).or_default());
         (state.before, state.checks_at) = (own.now, [now + pause, now + pause.max(PAUSE)]);
@@ -235,7 +235,7 @@ impl Audit {
     /// `has_stale_keys`: the counts differ for a known reason, so only a flush is a sign of a loss.
     fn begin_check_if_due(&mut self, has_stale_keys: bool, view: &View) {
         let (Some(counts), Some(evicted)) = (&self.counts, self.evicted) else { return };
-        if let Some(check) = self.check.as_mut().filter(|check| check.follows_flush) {
+        if let Some(check) = self.check.as_mut().filter(|check| check.follows_flush()) {
             check.own.is_new = self.flushes.is_urgent();
             return;
         }
@@ -248,7 +248,7 @@ impl Audit {
             let own = ClassState::default().own_count(counts.of(class), evicted, self.flushes.is_urgent());
             self.check = Some(Check::after_flush(class, own, witness, view.now));
         }
-        self.check.take_if(|check| has_stale_keys && !check.follows_flush);
+        self.check.take_if(|check| has_stale_keys && !check.follows_flush());
         if self.check.is_some() || has_stale_keys {
             return;
         }
@@ -353,7 +353,7 @@ impl Audit {
             return;
         }
         if let Some(check) = &mut self.check
-            && check.follows_flush
+            && check.follows_flush()
             && self.flushes.is_shown_by(check.class.database, sample, view)
         {
             check.step = Step::Proven;

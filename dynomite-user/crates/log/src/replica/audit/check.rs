@@ -15,13 +15,22 @@ use crate::transport::view::View;
 /// A witness has shown enough with so many keys.
 const KEYS_ENOUGH: u64 = 64;
 
+/// Why the keys are checked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Suspicion {
+    /// Another client has flushed the datastore.
+    Flush,
+    /// The witnesses have far more keys.
+    LowCount,
+    /// Only the replicas of other datacenters have far more keys.
+    LowCountInDatacenter,
+}
+
 #[derive(Clone)]
 pub struct Check {
     pub class: Class,
     pub own: OwnCount,
-    pub follows_flush: bool,
-    /// Only another datacenter has far more keys.
-    is_shared_nearby: bool,
+    suspicion: Suspicion,
     pub since: Moment,
     pub witnesses: Vec<NodeId>,
     pub step: Step,
@@ -56,8 +65,7 @@ impl Check {
         Check {
             class,
             own,
-            follows_flush: false,
-            is_shared_nearby: false,
+            suspicion: Suspicion::LowCount,
             since,
             witnesses,
             at: 0,
@@ -69,7 +77,11 @@ impl Check {
     }
 
     pub fn after_flush(class: Class, own: OwnCount, witness: NodeId, since: Moment) -> Check {
-        Check { follows_flush: true, ..Check::new(class, own, vec![witness], since) }
+        Check { suspicion: Suspicion::Flush, ..Check::new(class, own, vec![witness], since) }
+    }
+
+    pub fn follows_flush(&self) -> bool {
+        self.suspicion == Suspicion::Flush
     }
 
     pub fn witness(&self) -> NodeId {
@@ -78,7 +90,11 @@ impl Check {
 
     /// Returns true while a key that the datastore lacks may be a lost one.
     pub fn doubts_absence(&self) -> bool {
-        self.own.is_new || self.follows_flush || self.own.has_fallen() && !self.is_shared_nearby
+        match self.suspicion {
+            Suspicion::Flush => true,
+            Suspicion::LowCount => self.own.is_new || self.own.has_fallen(),
+            Suspicion::LowCountInDatacenter => self.own.is_new,
+        }
     }
 
     /// Keys that expire lower the counts of all replicas nearby, and a distant witness may just be ahead. Its sample waits for
@@ -86,8 +102,12 @@ impl Check {
     pub fn compare_nearby(&mut self, now: u64, view: &View) {
         let own = OwnCount { now, ..self.own };
         let mut near = view.sources().filter(|(member, _)| view.is_near(member.id)).peekable();
-        if !view.is_near(self.witness()) && near.peek().is_some() {
-            self.is_shared_nearby |= near.all(|(_, report)| !own.is_under_half_of(report.history.keys.of(self.class)));
+        if self.suspicion == Suspicion::LowCount
+            && !view.is_near(self.witness())
+            && near.peek().is_some()
+            && near.all(|(_, report)| !own.is_under_half_of(report.history.keys.of(self.class)))
+        {
+            self.suspicion = Suspicion::LowCountInDatacenter;
         }
     }
 
@@ -148,7 +168,7 @@ impl Check {
     /// Returns the loss that every witness has shown.
     pub fn proven_loss(&self) -> Option<ResyncCause> {
         match self.step {
-            Step::Proven if self.follows_flush => Some(ResyncCause::OutsideFlush),
+            Step::Proven if self.follows_flush() => Some(ResyncCause::OutsideFlush),
             Step::Proven if self.class.has_deadline => Some(ResyncCause::FewExpiringKeys),
             Step::Proven => Some(ResyncCause::FewKeys),
             Step::Pulling(_) | Step::Answered(..) => None,
@@ -157,7 +177,7 @@ impl Check {
 
     /// Returns true if the datastore lacks more keys than it had. A datastore that catches up has got further keys since its count.
     fn shows_loss(&self, witness_count: u64) -> bool {
-        if self.follows_flush {
+        if self.follows_flush() {
             return self.missing > 0;
         }
         let lacking =
