@@ -21,7 +21,6 @@ use crate::model::position::{NodeId, Vector};
 use crate::model::trouble::Trouble;
 use crate::state::ReplicaState;
 use crate::state::phase::SUPPLY_TIME;
-use crate::storage::stale::Staleness;
 use crate::transport::message::{Content, Image, ReplicaReport};
 use crate::transport::pull::ANSWER_TIMEOUT;
 use crate::transport::view::View;
@@ -68,6 +67,7 @@ fn remote(image: &Image, state: &ReplicaState) -> Remote {
         extended_to: (image.extended_to != 0).then_some(image.extended_to),
         skipped: Skipped::Nothing,
         ends_with: Some(image.ends_with),
+        has_alternative: false,
     }
 }
 
@@ -135,18 +135,17 @@ impl Repair {
         for image in images {
             let skipped = self.skipped_by(view.peers.last_report(from), state, &image.key);
             let ends_with = taken.includes(state.log.floor()).then_some(image.ends_with);
-            let offer = Evidence::Offer(Remote { skipped, ends_with, ..remote(&image, state) });
+            let third = self.third_source(&image.key, from, view);
+            let has_alternative = third.is_some();
+            let offer = Evidence::Offer(Remote { skipped, ends_with, has_alternative, ..remote(&image, state) });
             match self.resolve(state, &image.key, offer, view) {
                 Resolution::TakeRemote => accepted.push(image),
-                Resolution::GiveWay { loses_writes } => {
-                    // Both have skipped writes of the key, which a third replica may have.
-                    if skipped == Skipped::Updates
-                        && self.queue.stale().get(&image.key) == Some(Staleness::Behind)
-                        && let Some(third) = self.third_source(&image.key, from, view)
-                    {
+                Resolution::AskThird => {
+                    if let Some(third) = third {
                         self.queue.set_source(&image.key, third, view.now + ANSWER_TIMEOUT);
-                        continue;
                     }
+                }
+                Resolution::GiveWay { loses_writes } => {
                     if loses_writes {
                         self.losses.on_overruled(&image.key);
                     }

@@ -50,6 +50,8 @@ pub struct Remote {
     pub skipped: Skipped,
     /// `None`: the value lacks entries that this log has dropped, so its stamp cannot be compared.
     pub ends_with: Option<u64>,
+    /// A third replica was not asked for the key yet.
+    pub has_alternative: bool,
 }
 
 /// The writes of the local value that the sender may have skipped after a long outage.
@@ -107,6 +109,8 @@ pub enum Resolution {
     AskNext,
     /// The same, and the other replica will give way.
     Prevail,
+    /// The remote value would count, but a third replica is asked first.
+    AskThird,
     ReadValue,
     ReadDeadline,
     /// The local value is right, and no other replica needs it.
@@ -186,11 +190,14 @@ fn resolve_offer(local: &Local, remote: Remote) -> Resolution {
         (Presence::Expiring, Skipped::Nothing) => is_in_time || is_missing,
         (Presence::Lasting, Skipped::Nothing) => is_in_time,
     };
+    let have_both_skipped = remote.skipped == Skipped::Updates && local.staleness == Some(Staleness::Behind);
     match order {
         Ordering::Greater if local.staleness == Some(Staleness::Ahead) => {
             Resolution::GiveWay { loses_writes: local.ends_with > 0 }
         }
         Ordering::Less => Resolution::Prevail,
+        // Both have skipped writes of the key, which a third replica may have.
+        _ if has_survived && have_both_skipped && remote.has_alternative => Resolution::AskThird,
         // The sender would otherwise get its own value back as the right one, and no replica would report the skipped writes.
         _ if has_survived && remote.skipped == Skipped::Updates => Resolution::GiveWay { loses_writes: true },
         _ if has_survived => Resolution::TakeRemote,

@@ -58,6 +58,7 @@ fn remotes() -> Vec<Remote> {
         extended_to: None,
         skipped: Skipped::Nothing,
         ends_with: None,
+        has_alternative: false,
     };
     let troubles = [None, Some(Differs), Some(Unchecked), Some(Lacks), Some(Tainted)];
     let all = vary(vec![first], &troubles, |one, trouble| Remote { trouble, ..one });
@@ -88,6 +89,7 @@ fn two_replicas_never_both_give_way() {
         extended_to: local.extension.map(|extension| extension.deadline),
         skipped: Skipped::Nothing,
         ends_with: Some(local.ends_with),
+        has_alternative: false,
     };
     for (at, one) in replicas.iter().enumerate() {
         for other in &replicas[at..] {
@@ -124,6 +126,24 @@ fn a_value_that_may_lack_a_deletion_does_not_bring_its_key_back() {
     let offer = Evidence::Offer(Remote { skipped: Skipped::Updates, ..remote });
     assert_eq!(resolve(&expired, offer), Resolution::GiveWay { loses_writes: true });
     assert!(!takes(&expired, Remote { skipped: Skipped::Overwrite, ..remote }));
+}
+
+#[test]
+fn a_third_replica_only_postpones_giving_way_and_only_if_both_have_skipped_writes() {
+    let remotes = remotes();
+    let mut postponed = 0;
+    for sender in senders() {
+        let local = Local { facts: Facts::MISSING, ..sender };
+        for remote in &remotes {
+            let alone = resolve(&local, Evidence::Offer(*remote));
+            let with_third = resolve(&local, Evidence::Offer(Remote { has_alternative: true, ..*remote }));
+            let have_both_skipped = local.staleness == Some(Staleness::Behind) && remote.skipped == Skipped::Updates;
+            let is_postponed = have_both_skipped && matches!(alone, Resolution::GiveWay { .. });
+            assert_eq!(with_third, if is_postponed { Resolution::AskThird } else { alone }, "{local:?} and {remote:?}");
+            postponed += usize::from(is_postponed);
+        }
+    }
+    assert!(postponed > 0);
 }
 
 #[test]
