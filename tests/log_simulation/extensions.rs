@@ -1,6 +1,9 @@
 //! Keys that expire at some replicas before the extension of their deadline arrives.
 
+use dynomite_tests::resp::words;
+
 use crate::datastore::Datastore;
+use crate::histories::cluster;
 use crate::shards::{ask, replies};
 use crate::votes::at_quorum;
 use crate::world::World;
@@ -241,4 +244,22 @@ fn an_overwrite_whose_reply_was_lost_ends_the_wait() {
     world.run(4000);
     let lines = "DYNO_CONFIG:CONN_CONSISTENCY dc_quorum;GET key";
     assert_eq!(ask(&mut world, followers[0], followers[0], lines), "+OK\r\n$3\r\nnew\r\n");
+}
+
+#[test]
+fn a_decision_does_not_share_the_batch_of_an_extension_that_comes_too_late() {
+    let mut world = cluster(&[1, 1], false);
+    let level = "DYNO_CONFIG:CONN_CONSISTENCY dc_each_safe_quorum";
+    for (at, client) in [(0, 0), (0, 2), (1, 1)] {
+        assert_eq!(ask(&mut world, at, client, level), "+OK\r\n");
+    }
+    assert_eq!(ask(&mut world, 0, 0, "SET n 1 PX 1000"), "+OK\r\n");
+    // The first write occupies the paused datastore, so the extension and the read wait for the next batch.
+    world.nodes[1].datastore_paused_until = world.now + 700;
+    for (at, client, line) in [(0, 2, "SET other 1"), (0, 0, "PEXPIRE n 60000"), (1, 1, "GET n")] {
+        world.send(at, client, &words(line));
+        world.run(100);
+    }
+    world.run(2000);
+    assert_eq!([0, 1].map(|client| replies(&mut world, client)), [":1\r\n", "$1\r\n1\r\n"]);
 }

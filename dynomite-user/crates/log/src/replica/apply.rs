@@ -372,6 +372,7 @@ impl Applier<'_> {
             flight.batch.push_words(&[b"PEXPIRETIME", bare]);
             let setting = Setting { may_be_evicted: self.state.eviction.may_have_evicted(), ..setting };
             let extension = effect.extension();
+            flight.extends_keys |= extension.is_some() && !setting.is_remote;
             flight.steps.push(Step::Probe { key: key.clone(), there: effect.head.probe, setting, extension });
         }
         // A void entry may have a higher id, and this value stays if no other replica has a better one.

@@ -80,7 +80,8 @@ impl Replica {
                 && (cx.settings.has_memcached() || self.executor.flush_rights.permits_any(job.task));
             let flushed = if may_flush { logged_first(&job.call, cx) } else { None };
             let has_room = !is_full && !is_congested && (job.term.is_none() || flight.batch.bytes() < decides_until);
-            let awaits_entries = watching::awaits_entries(flight, &job.call);
+            let awaits_entries =
+                watching::awaits_entries(flight, &job.call) || job.term.is_some() && flight.extends_keys;
             self.holds_entries |= awaits_entries;
             let is_ready = (flight.jobs.is_empty() || job.term == flight.term)
                 && (flight.jobs.is_empty()

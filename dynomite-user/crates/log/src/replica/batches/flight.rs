@@ -48,6 +48,8 @@ pub struct Flight {
     pub applied: Vector,
     /// The batch has decisions of an earlier leader. Only its replies show whether the datastore lacks their keys.
     pub applies_decisions: bool,
+    /// The batch extends a key for a write that decisions must see. Only its replies show whether the key has expired before.
+    pub extends_keys: bool,
     /// The term in which the leader decides the calls or images.
     pub term: Option<Term>,
     /// The stream and the number of the entry that the batch makes.
