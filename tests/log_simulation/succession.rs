@@ -4,6 +4,7 @@ use dynomite_log::NodeFacts;
 use dynomite_tests::resp::words;
 
 use crate::histories::{QUORUM, status};
+use crate::outages::{count_keys, cut};
 use crate::shards::{ask, replies, start};
 use crate::world::World;
 
@@ -89,4 +90,24 @@ fn a_node_that_avoids_the_lead_takes_it_if_no_other_one_wants_it() {
     assert_eq!((world.leader(), status(&world, 0).counts.terms_won), (Some(0), 1));
     world.kill(0, true);
     assert_eq!(ask(&mut world, 1, 1, &format!("{QUORUM};INCR n")), "+OK\r\n:1\r\n");
+}
+
+#[test]
+fn a_leader_that_is_slower_with_the_backlog_of_another_datacenter_keeps_the_lead() {
+    let mut world = World::new(fastrand::Rng::with_seed(1), &[3, 1]);
+    world.bytes_max = 64 << 20;
+    world.restart_all(|_| {});
+    world.run(8000);
+    cut(&mut world, 3);
+    for round in 0..300 {
+        let pairs: Vec<String> = (0..100).map(|number| format!("k{round}:{number} 1")).collect();
+        assert_eq!(ask(&mut world, 3, 3, &format!("MSET {}", pairs.join(" "))), "+OK\r\n");
+    }
+    let terms = |world: &World| [0, 1, 2].map(|at| status(world, at).counts.terms_won);
+    let before = terms(&world);
+    let leader = (0..3).find(|at| status(&world, *at).shards_led == 1).unwrap();
+    world.nodes[leader].slowness.micros_per_command = 120;
+    world.cuts.clear();
+    world.run(10_000);
+    assert_eq!((terms(&world), count_keys(&mut world, leader)), (before, 30_000));
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::Replica;
 use super::apply::flush::Listing;
+use super::apply::is_remote;
 use crate::base::rules::Rule;
 use crate::context::status::{Inflow, Obstacle, PeerLag, Status};
 use crate::model::fault::Fault;
@@ -87,10 +88,24 @@ impl Replica {
         }
         // A flush in steps takes as long at each replica, and so would a script or a pass through the files.
         let runs_script = self.session.flight().is_some_and(|flight| flight.scripts.is_some());
+        if self.listing.is_some() || runs_script || self.recall.walk().is_some() {
+            return false;
+        }
+        let ReplicaState { log, applied, speculation, .. } = &self.state;
+        let is_old = |since| view.now.since(since) >= view.extended(LAG_MAX);
+        if !log.waiting_since(applied).is_some_and(is_old) {
+            return false;
+        }
+        // No call waits for the backlog of another datacenter, but a successor would have to apply the decisions behind it.
+        let mut passed = applied.clone();
+        for (origin, last) in log.logged().iter() {
+            if log.get(origin, applied.get(origin) + 1).is_some_and(|next| is_remote(next, view)) {
+                passed.raise(origin, last);
+            }
+        }
         // The leader's own decisions count as applied only with the next batch, but its datastore has them.
-        let oldest = self.state.log.beyond(&self.state.applied).find(|entry| !self.state.speculation.includes(entry));
-        let oldest = oldest.filter(|_| self.listing.is_none() && !runs_script && self.recall.walk().is_none());
-        let oldest = oldest.filter(|entry| self.state.log.age_of(entry, view.now) >= view.extended(LAG_MAX));
+        let oldest = log.beyond(&passed).find(|entry| !speculation.includes(entry));
+        let oldest = oldest.filter(|entry| log.age_of(entry, view.now) >= view.extended(LAG_MAX));
         let mut near = view.members.group().filter_map(|id| view.peers.report(id, view.now));
         oldest.is_some_and(|entry| {
             near.any(|report| entry.is_within(&report.applied) && report.applied.includes(&self.state.applied))
