@@ -223,6 +223,11 @@ impl Timeline {
         self.rebuilding != 0
     }
 
+    /// A process has ended with a backlog on every link. Its last entries have reached no other log, as if it were cut off.
+    pub fn on_backlog_dropped(&mut self, node: usize) {
+        self.alone |= 1 << node;
+    }
+
     pub fn has_been_alone(&self, node: usize) -> bool {
         self.alone & 1 << node != 0
     }

@@ -287,7 +287,11 @@ impl Run {
         let version = world.nodes[at].writer.as_ref().map(Writer::version).or(of_others);
         let is_newest = version.is_none_or(|version| version == Version::NEWEST);
         self.injected.push(Injected { at: world.now, node: at, fault, is_newest });
+        let was_congested = world.is_congested(at);
         inject(fault, at, world);
+        if was_congested && world.nodes[at].links.is_empty() {
+            self.timeline.on_backlog_dropped(at);
+        }
         if fault == Fault::FlushMarker && self.cache.is_none() {
             for at in world.members().into_iter().filter(|at| !world.has_marker(*at, |_| true)) {
                 self.losses.record_lost_marker(world.nodes[at].place.rack);
