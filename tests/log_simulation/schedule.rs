@@ -6,7 +6,7 @@
 mod setup;
 mod steps;
 
-use dynomite_log::{Version, Writer};
+use dynomite_log::{Marker, Version, Writer};
 use dynomite_tests::resp::words;
 
 use crate::cache;
@@ -96,15 +96,17 @@ impl World {
 
     /// Returns true if a marker in this datastore names an open decision or a wrong key.
     pub fn may_have_wrong_keys(&self, at: usize) -> bool {
-        self.has_marker(at, dynomite_log::may_have_wrong_keys)
+        self.has_marker(at, |one| {
+            one.reached() != one.applied || one.author.is_some_and(|author| author.has_wrong_keys)
+        })
     }
 
     /// Returns true if this datastore has a marker that meets the condition.
-    fn has_marker(&self, at: usize, is_meant: fn(&[u8]) -> bool) -> bool {
+    pub fn has_marker(&self, at: usize, is_meant: impl Fn(&Marker) -> bool) -> bool {
         let [markers, _] = dynomite_log::Settings::default().own_keys();
         let (mut datastore, question) = (self.nodes[at].datastore.clone(), words(&format!("HGETALL {markers}")));
         let (reply, _) = datastore.serve(&mut OWN_DATABASE.into(), &question, self.wall_millis(at));
-        dynomite_log::Value::of(&reply).texts().into_iter().any(is_meant)
+        dynomite_log::Value::of(&reply).texts().into_iter().filter_map(Marker::decode).any(|marker| is_meant(&marker))
     }
 }
 

@@ -54,7 +54,7 @@ pub use model::effect::{FUNCTIONS, Value};
 pub use model::fault::NodeFacts;
 pub use model::loss::Loss;
 #[cfg(feature = "testing")]
-pub use model::marker::may_have_wrong_keys;
+pub use model::marker::Marker;
 pub use model::marker::{ONLY_FIRST_DATABASE, first_marker};
 pub use model::members::Ring;
 pub use model::position::{NodeId, Vector};

@@ -52,6 +52,8 @@ pub struct Coverage {
     pub branches: std::collections::BTreeSet<Branch>,
     /// The keys that are reported as lost in a conflict. A log line names only the first ones.
     pub overruled: std::collections::BTreeSet<Vec<u8>>,
+    /// The markers of the datastores whose last entries are reported as lost in a rebuild.
+    pub given_up: Vec<Vec<u8>>,
     /// A shard has gone on from an empty or partly filled datastore that may evict all keys, which is not reported as a loss.
     pub has_emptied_cache: bool,
 }

@@ -137,10 +137,3 @@ impl Marker {
         reached
     }
 }
-
-/// Returns true for the marker of a datastore that has a decision which may be void, or a key that is known to be wrong.
-#[cfg(feature = "testing")]
-pub fn may_have_wrong_keys(marker: &[u8]) -> bool {
-    Marker::decode(marker)
-        .is_some_and(|one| one.reached() != one.applied || one.author.is_some_and(|author| author.has_wrong_keys))
-}

@@ -117,6 +117,10 @@ impl Replica {
             }
         }
         if loses_entry && self.state.phase.is_rebuilding() {
+            #[cfg(feature = "testing")]
+            crate::base::coverage::COVERAGE.with_borrow_mut(|coverage| {
+                coverage.given_up.extend(self.state.phase.survey().marker.as_ref().map(Marker::encode));
+            });
             self.repair.losses.report_loss(
                 1,
                 "only this datastore had them, and it has missed more than the other logs hold",
