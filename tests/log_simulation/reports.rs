@@ -4,7 +4,9 @@
 //! |---|---|---|
 //! | a key has lost a conflict | the overruled writes of that key | the logs are large, or the key has only one write |
 //! | no datastore has some entries | the writes that all racks have lost | no write is missing, and none can have vanished unseen |
+//! | a rebuild has cost a datastore's last entry | the same | the same, and some datastore has that entry |
 
+use dynomite_log::Marker;
 use dynomite_log::coverage::COVERAGE;
 
 use crate::faults::Fault;
@@ -15,7 +17,8 @@ use crate::world::World;
 
 #[derive(Default)]
 pub struct Reports {
-    has_any: bool,
+    /// The most entries that a node has reported.
+    entries: u64,
     /// A report has another cause than a conflict.
     pub has_lost_entries: bool,
 }
@@ -25,7 +28,7 @@ impl Reports {
     pub fn collect(&mut self, world: &World) {
         for writer in world.nodes.iter().filter_map(|node| node.writer.as_ref()) {
             let loss = writer.status().loss;
-            self.has_any |= loss.entries > 0;
+            self.entries = self.entries.max(loss.entries);
             self.has_lost_entries |= loss.entries > 0 && !loss.is_conflict;
         }
     }
@@ -36,8 +39,24 @@ impl Reports {
     }
 
     pub fn names(&self, key: &Key) -> bool {
-        self.has_any && COVERAGE.with_borrow(|coverage| coverage.overruled.contains(&key.full_name()))
+        self.entries > 0 && COVERAGE.with_borrow(|coverage| coverage.overruled.contains(&key.full_name()))
     }
+}
+
+/// Returns the number of entries that rebuilds have given up, and that no datastore has now. The final values need not show such
+/// a loss, because the write may have had no effect, or a later or concurrent write may hide it.
+fn count_vanished(world: &World) -> u64 {
+    let any_marker =
+        |is_meant: &dyn Fn(&Marker) -> bool| world.members().iter().any(|at| world.has_marker(*at, is_meant));
+    let has_vanished = |old: &Marker| {
+        // An open decision before the last entry may be void, which is no loss.
+        let is_decision = old.author.is_some_and(|author| author.has_decided_last);
+        let had = if is_decision { old.reached() } else { old.applied.clone() };
+        // Without any marker nothing shows that the entry is gone.
+        any_marker(&|_| true) && !any_marker(&|marker| marker.reached().includes(&had))
+    };
+    let given_up = COVERAGE.with_borrow(|coverage| coverage.given_up.clone());
+    given_up.iter().filter_map(|bytes| Marker::decode(bytes)).filter(has_vanished).count() as u64
 }
 
 /// Describes a report of a loss that has not happened. `lacks_writes`: the final value of some key needs an excuse.
@@ -49,7 +68,7 @@ pub fn find_false(run: &Run, lacks_writes: bool) -> Option<String> {
     let may_be_unseen = losses.has_struck_all_racks()
         || has_overflow && has_had(Fault::Kill)
         || (has_overflow || has_had(Fault::ClockJump)) && losses.has_any_since(0);
-    if reports.has_lost_entries && !lacks_writes && !may_be_unseen {
+    if reports.has_lost_entries && !lacks_writes && !may_be_unseen && reports.entries > count_vanished(&run.world) {
         return Some("lost entries, although no write is missing".to_owned());
     }
     let keys = &run.workload.as_ref()?.keys;
