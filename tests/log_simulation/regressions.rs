@@ -75,6 +75,14 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 1_010_000_055, &[], &[]),
     // A replica gives way to one that has skipped the same overwrite, which a third replica has.
     (STABLE + 1_310_002_148, &[], &[]),
+    // A host that was restored from a snapshot takes one write while it is cut off, and then loses its log.
+    (STABLE + 1_410_000_158, &[], &[]),
+    (STABLE + 1_210_001_543, &[], &[]),
+    (STABLE + 510_004_746, &[], &[]),
+    // A leader without files is killed while all its links have a backlog.
+    (STABLE + 1_110_000_463, &[], &[]),
+    // A quorum read follows the extension of another datacenter, which comes too late.
+    (STABLE + 1_410_009_712, &[], &[]),
     // All markers are flushed, and no key is.
     (STABLE + 1_010_000_063, &[], &[]),
     // A flushed datastore begins a rebuild, and loses its source.
