@@ -352,6 +352,9 @@ impl Audit {
         if !matches!(&self.check, Some(Check { step: Step::Answered(one, _), .. }) if one.id == *id) {
             return;
         }
+        // A witness that lacks a logged flush or dropped entries proves nothing, not even by its count. It may never catch up,
+        // and a rebuild would then replace newer keys with its own.
+        let Some(changed) = state.keys_changed_since(taken) else { return self.check = None };
         if let Some(check) = &mut self.check
             && check.follows_flush()
             && self.flushes.is_shown_by(check.class.database, sample, view)
@@ -359,7 +362,6 @@ impl Audit {
             check.step = Step::Proven;
             return;
         }
-        let Some(changed) = state.keys_changed_since(taken) else { return self.check = None };
         let is_counted = |key: &Bytes, deadline: Option<u64>| {
             deadline.is_none_or(|deadline| deadline > view.wall_micros / 1000 + LIFE_MILLIS_MIN)
                 && is_comparable(queue, key, &changed, view)
