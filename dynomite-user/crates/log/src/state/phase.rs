@@ -80,8 +80,8 @@ pub struct Survey {
     pub is_newcomer: bool,
     /// The entries that the keys may contain although the marker is gone.
     pub unmarked: Vector,
-    /// The number of those entries that the log has dropped, if a flush has taken only the marker.
-    pub unmarked_dropped: u64,
+    /// The number of those entries that count when a source is chosen.
+    pub unmarked_score: u64,
     /// The datastore has lost keys, and those that it still has are right. `keys` is 0, so that a rebuild deletes none of them.
     pub is_short: bool,
     pub since: Moment,
@@ -259,9 +259,7 @@ impl Phase {
             Stage::Whole => Content::Whole,
             Stage::Foreign => Content::Unknown,
             _ => Content::Partial {
-                // Without a marker, only a log that has known the datastore can avoid a replay of what it has. A marker is
-                // better, unless it is so old that no replay reaches it.
-                entries: whole.map_or(self.survey.unmarked_dropped.max((!unmarked.is_empty()).into()), |marker| {
+                entries: whole.map_or(self.survey.unmarked_score, |marker| {
                     let mut reached = marker.reached();
                     // A source loses the dropped entries that it lacks, and later entries do not make up for those.
                     if !reached.includes(floor) && Rule::GapRank.holds() {

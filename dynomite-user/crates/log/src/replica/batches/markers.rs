@@ -36,6 +36,8 @@ pub struct Markers {
     last: Option<Marker>,
     /// The entries that the datastore is known to keep across its restart.
     stored: Vector,
+    /// The files may lack entries that the datastore has, and this process has written no marker yet.
+    may_be_ahead_of_log: bool,
     /// Until this time a batch of simple reads leaves the marker out.
     trusted_until: Moment,
 }
@@ -60,7 +62,16 @@ impl Markers {
         self.stored = applied.clone();
     }
 
+    pub fn on_incomplete_log(&mut self) {
+        self.may_be_ahead_of_log = true;
+    }
+
+    pub fn may_be_ahead_of_log(&self) -> bool {
+        self.may_be_ahead_of_log
+    }
+
     pub fn on_written(&mut self, marker: Marker, bytes: Vec<u8>) {
+        self.may_be_ahead_of_log = false;
         (self.stored, self.has_any) = (marker.applied.clone(), true);
         (self.last, self.bytes) = (Some(marker), Some(bytes));
         if self.found_at != self.place {

@@ -144,6 +144,9 @@ impl Replica {
         if !is_new && !is_complete {
             replica.streams.on_incomplete_files([origin, replica.state.election.base().stream]);
         }
+        if is_damaged || !is_complete {
+            replica.markers.on_incomplete_log();
+        }
         if is_new || (is_damaged || !is_complete) && Rule::Incarnation.holds() {
             replica.renew_incarnation(cx);
         }
@@ -291,10 +294,17 @@ impl Replica {
             // The keys still contain the uncommitted decisions, which their commit must not execute again.
             self.state.speculation.on_located(executed);
         }
-        let has_kept_keys =
-            !unmarked.is_empty() && self.audit.flushes.has_suspects() && !self.audit.flushes.is_urgent();
+        let unmarked_score = if unmarked.is_empty() || self.markers.may_be_ahead_of_log() {
+            // Without a marker, only a log that knows all writes of the datastore can avoid a replay of what it has.
+            0
+        } else if self.audit.flushes.has_suspects() && !self.audit.flushes.is_urgent() {
+            // A flush has taken only the marker. That is better than a marker so old that no replay reaches it.
+            had_dropped.max(1)
+        } else {
+            1
+        };
         self.state.phase.set_survey(Survey {
-            unmarked_dropped: if has_kept_keys { had_dropped } else { 0 },
+            unmarked_score,
             marker,
             last_keys,
             keys,
