@@ -180,6 +180,10 @@ impl Check {
         if self.follows_flush() {
             return self.missing > 0;
         }
+        // A catch-up may have written most keys since a restart, so that the rest of a loss looks like a few direct writes.
+        if self.own.is_new && self.missing > self.own.now {
+            return true;
+        }
         let lacking =
             u128::from(witness_count) * u128::from(self.missing) / u128::from(self.found + self.missing).max(1);
         self.missing >= MISSING_MIN
