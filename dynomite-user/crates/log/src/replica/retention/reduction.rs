@@ -53,6 +53,14 @@ impl Replica {
         }
         let mut applied = self.markers.stored().clone();
         applied.meet(&self.state.applied);
+        // A rebuild gets its values from the sources. Until one of them has applied an entry, no datastore may keep its writes.
+        if !self.state.phase.is_whole() {
+            let mut at_sources = Vector::default();
+            for (_, report) in cx.sources() {
+                at_sources.join(&report.applied);
+            }
+            applied.meet(&at_sources);
+        }
         self.repair.hold_back(&mut applied);
         let excess = self.state.log.bytes().saturating_sub(high.saturating_sub(self.state.log.reduced.bytes()) / 2);
         let (mut floor, mut bytes) = (self.state.log.floor().clone(), 0);
