@@ -6,7 +6,10 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use dynomite_log::Writer;
+
 use crate::model::{Level, Request};
+use crate::ring::index_of;
 use crate::world::World;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,6 +23,8 @@ struct Loss {
     datacenter: u32,
     rack: usize,
     lost: Lost,
+    /// The lost datastore may have had the only copy of the writes since this time.
+    only_copy_since: Option<u64>,
 }
 
 #[derive(Default)]
@@ -51,6 +56,25 @@ impl Episode {
         let struck = self.losses.iter().filter(|loss| is_meant(loss.lost)).map(|loss| loss.rack);
         struck.chain(self.departed.iter().copied()).collect::<BTreeSet<_>>().len()
     }
+}
+
+/// Returns the time since which no other datastore has all writes of a node, unless the logs can still deliver them.
+fn only_copy_since(node: usize, world: &World) -> Option<u64> {
+    let status_of = |at: usize| world.nodes[at].writer.as_ref().map(Writer::status);
+    let own = status_of(node)?;
+    let (mut since, mut are_dropped) = (0, own.has_overflowed);
+    for peer in &own.peers {
+        let theirs = status_of(index_of(peer.id)).unwrap_or_default();
+        // A datastore that has missed more than its log holds gets its keys only from another datastore.
+        if theirs.is_rebuilding && theirs.counts.entries_overflowed > 0 {
+            are_dropped = true;
+        } else {
+            // A replica that has skipped entries no longer counts for `has_overflowed`, although it still lacks their keys.
+            are_dropped |= theirs.keys_stale > 0;
+            since = since.max(world.now.saturating_sub(peer.age.as_millis() as u64));
+        }
+    }
+    are_dropped.then_some(since)
 }
 
 impl Losses {
@@ -87,7 +111,8 @@ impl Losses {
 
     fn add(&mut self, node: usize, lost: Lost, at: u64, world: &World) {
         let place = &world.nodes[node].place;
-        let loss = Loss { at, datacenter: place.datacenter, rack: place.rack, lost };
+        let only_copy_since = if lost.data { only_copy_since(node, world) } else { None };
+        let loss = Loss { at, datacenter: place.datacenter, rack: place.rack, lost, only_copy_since };
         self.episodes.last_mut().expect("a loss is part of an episode").losses.push(loss);
     }
 
@@ -140,6 +165,16 @@ impl Losses {
     pub fn excuses(&self, request: &Request) -> bool {
         let is_later = |episode: &&Episode| episode.losses.iter().any(|loss| loss.at >= request.began);
         self.episodes.iter().filter(is_later).any(|episode| self.is_lost_in(episode, request))
+    }
+
+    /// Returns true if a datastore has lost its data while no other one had the request, and the logs had overflowed.
+    pub fn has_lost_only_copy(&self, request: &Request) -> bool {
+        let has_had = |loss: &Loss| {
+            loss.datacenter == request.datacenter
+                && loss.at >= request.began
+                && loss.only_copy_since.is_some_and(|since| since <= request.ended())
+        };
+        self.episodes.iter().any(|episode| request.ended() >= episode.settled && episode.losses.iter().any(has_had))
     }
 
     /// Returns true if no rack may have stayed complete while another one lost state. A datastore without its marker is not

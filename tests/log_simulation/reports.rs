@@ -2,7 +2,7 @@
 //!
 //! | report | excuses | is false if |
 //! |---|---|---|
-//! | a key has lost a conflict | the overruled writes of that key | the logs are large, or the key has only one write |
+//! | a key has lost a conflict | its overruled writes, and those whose only copy is lost | the logs are large, or the key has only one write |
 //! | no datastore has some entries | the writes that all racks have lost | no write is missing, and none can have vanished unseen |
 //! | a rebuild has cost a datastore's last entry | the same | the same, and some datastore has that entry |
 

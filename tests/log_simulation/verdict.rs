@@ -269,6 +269,9 @@ impl KeyCase<'_> {
             let is_flushed = injected.iter().any(|one| one.fault == Fault::FlushKeys && one.at >= request.began);
             request.is_excused = losses.excuses(request)
                 && (reports.excuses_lost_entries() || is_flushed || losses.may_be_forgotten(request));
+            // A log that has kept the name of the key reports that key, and any other log reports a number of entries.
+            request.is_excused |=
+                losses.has_lost_only_copy(request) && (reports.has_lost_entries || reports.names(self.key));
             request.may_lose_stamp = losses.includes_logs_of(request);
             request.calm_since = ended.and_then(|at| timeline.calm_since(at)).filter(|_| !features.has_delays());
             request.may_fail_over = timeline.may_fail_over(request.node, request.began, request.ended());
