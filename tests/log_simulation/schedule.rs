@@ -12,7 +12,7 @@ use dynomite_tests::resp::words;
 use crate::cache;
 use crate::clients::Clients;
 use crate::datastore::OWN_DATABASE;
-use crate::faults::{Fault, inject, outvotes_clock};
+use crate::faults::{Fault, inject, lags, outvotes_clock};
 use crate::features::{Feature, Features};
 use crate::losses::{Losses, Lost};
 use crate::progress::{Attempt, Timeline};
@@ -129,7 +129,10 @@ impl Run {
             self.break_minority()?;
         }
         self.stop_clients();
-        if !self.await_recovery(|run| run.unanswered().is_empty())? {
+        // A slow datastore still works on its last batch after the end of its fault, and no replica can shorten that.
+        let is_done =
+            |run: &Run| run.unanswered().is_empty() && !run.world.nodes.iter().any(|node| lags(node, run.world.now));
+        if !self.await_recovery(is_done)? {
             return Err(
                 self.stuck(&format!("the replicas do not become ready, or do not answer {:?}", self.unanswered()))
             );
