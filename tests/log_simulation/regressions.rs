@@ -83,6 +83,20 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 1_110_000_463, &[], &[]),
     // A quorum read follows the extension of another datacenter, which comes too late.
     (STABLE + 1_410_009_712, &[], &[]),
+    // A witness that has gone back to an old save has more keys, after a flush of the markers.
+    (STABLE + 1_110_002_722, &[], &[]),
+    // All markers are flushed, and the files of one node are from a snapshot.
+    (STABLE + 1_210_008_786, &[], &[]),
+    // A power failure erases the only record of a flush or of a wrong clock, and few keys are missing.
+    (STABLE + 1_210_001_737, &[], &[]),
+    (STABLE + 1_210_003_923, &[], &[]),
+    // A datastore is emptied during a long outage, and only its node's log has the last entries.
+    (STABLE + 1_210_008_983, &[], &[]),
+    // The only datastore with the writes of a long outage loses them.
+    (STABLE + 1_210_005_975, &[], &[]),
+    (STABLE + 1_410_008_227, &[], &[]),
+    // The last batch of a slow datastore outlasts its fault.
+    (STABLE + 1_210_002_710, &[], &[]),
     // All markers are flushed, and no key is.
     (STABLE + 1_010_000_063, &[], &[]),
     // A flushed datastore begins a rebuild, and loses its source.

@@ -99,14 +99,14 @@ fn a_leader_that_is_slower_with_the_backlog_of_another_datacenter_keeps_the_lead
     world.restart_all(|_| {});
     world.run(8000);
     cut(&mut world, 3);
-    for round in 0..300 {
-        let pairs: Vec<String> = (0..100).map(|number| format!("k{round}:{number} 1")).collect();
-        assert_eq!(ask(&mut world, 3, 3, &format!("MSET {}", pairs.join(" "))), "+OK\r\n");
+    for round in 0..30 {
+        let lines: Vec<String> = (0..1000).map(|number| format!("INCR k{round}:{number}")).collect();
+        assert_eq!(ask(&mut world, 3, 3, &lines.join(";")), ":1\r\n".repeat(1000));
     }
     let terms = |world: &World| [0, 1, 2].map(|at| status(world, at).counts.terms_won);
     let before = terms(&world);
     let leader = (0..3).find(|at| status(&world, *at).shards_led == 1).unwrap();
-    world.nodes[leader].slowness.micros_per_command = 120;
+    world.nodes[leader].slowness.micros_per_command = 100;
     world.cuts.clear();
     world.run(10_000);
     assert_eq!((terms(&world), count_keys(&mut world, leader)), (before, 30_000));
