@@ -177,6 +177,16 @@ impl Replica {
         let is_witnessed = has_waited || unheard_neighbours(cx).next().is_none();
         let unheard: Vec<NodeId> = scores.iter().filter(|(score, _)| score.is_none()).map(|(_, id)| *id).collect();
         let is_best = scores.iter().rev().max_by_key(|(score, _)| *score).is_some_and(|(_, id)| *id == cx.id);
+        let has_history = self.state.phase.survey().marker.is_some()
+            || cx
+                .reachable()
+                .map(|(_, one)| &one.logged)
+                .chain([self.state.log.logged()])
+                .any(|logged| !logged.is_empty());
+        // Whichever datastore becomes the source keeps its void writes, and this replica then gets them with its keys.
+        if has_history && !is_new && unheard.is_empty() {
+            cx.calls.on_void_kept(None, cx.now);
+        }
         let wait = if unheard.is_empty() {
             // A large value keeps the reports current for longer.
             let time = if is_new || scores.len() == 1 { Duration::ZERO } else { cx.extended(BEST_TIME) };
@@ -197,12 +207,6 @@ impl Replica {
             "becomes the source by the entries and keys of the replicas: {:?}",
             scores.iter().map(|(score, id)| (cx.ring.name(*id).to_string(), score)).collect::<Vec<_>>()
         );
-        let has_history = self.state.phase.survey().marker.is_some()
-            || cx
-                .reachable()
-                .map(|(_, one)| &one.logged)
-                .chain([self.state.log.logged()])
-                .any(|logged| !logged.is_empty());
         if !is_new && !unheard.is_empty() && self.state.has_only_lost_log() {
             tracing::warn!("no complete replica is reachable, so this node goes on with the items of its memcached");
             return self.become_source(Vector::default(), unheard, cx);
