@@ -294,10 +294,13 @@ impl Replica {
             // The keys still contain the uncommitted decisions, which their commit must not execute again.
             self.state.speculation.on_located(executed);
         }
+        let may_have_expired_early = cx.clocks.is_wrong() || cx.clocks.was_ahead(cx.wall_micros);
+        let has_kept_keys =
+            self.audit.flushes.has_suspects() && !self.audit.flushes.is_urgent() && !may_have_expired_early;
         let unmarked_score = if unmarked.is_empty() || self.markers.may_be_ahead_of_log() {
             // Without a marker, only a log that knows all writes of the datastore can avoid a replay of what it has.
             0
-        } else if self.audit.flushes.has_suspects() && !self.audit.flushes.is_urgent() {
+        } else if has_kept_keys {
             // A flush has taken only the marker. That is better than a marker so old that no replay reaches it.
             had_dropped.max(1)
         } else {
