@@ -310,7 +310,6 @@ impl Audit {
             push_deadlines(sample.keys.iter().map(|(key, _)| key), &mut flight.batch, view);
             flight.inquiry.sample = Some(sample);
         }
-        flight.inquiry.lookups = self.samples.plan_lookups(&state.phase, flight, view);
     }
 
     pub fn complete_inquiry(

@@ -62,7 +62,8 @@ impl Samples {
         self.0.iter().any(|lookup| matches!(lookup.step, Step::Listed(_)))
     }
 
-    pub fn plan_lookups(&mut self, phase: &Phase, flight: &mut Flight, view: &View) -> Vec<Lookup> {
+    /// Call this right after `Audit::plan_inquiry`, because the replies are read in that order.
+    pub fn plan_lookups(&mut self, phase: &Phase, flight: &mut Flight, view: &View) {
         let mut lookups = std::mem::take(&mut self.0);
         lookups.retain(|_| phase.is_whole());
         for Lookup { class, cursor, step, .. } in &mut lookups {
@@ -74,7 +75,7 @@ impl Samples {
             let from = start.as_ref().unwrap_or(cursor);
             *step = Step::Scanning(Scan::push(from, STEP, view.settings.databases, &mut flight.batch));
         }
-        lookups
+        flight.inquiry.lookups = lookups;
     }
 }
 
