@@ -349,7 +349,8 @@ impl<'a> Model<'a> {
         if let Some((_, deadline)) =
             state.emptied.filter(|(remover, _)| !self.sees(*remover, step.request) && *remover != step.request)
         {
-            lives.push(State { key: Key { value: None, deadline: Some(deadline) }, ..state.clone() });
+            lives
+                .push(State { key: Key { value: state.key.value.clone(), deadline: Some(deadline) }, ..state.clone() });
         }
         // Of different types, the one that some replica had wins.
         lives.extend(state.key.value.as_ref().filter(|value| value.kind != kind).map(|_| state.ended(false)));
@@ -417,6 +418,10 @@ impl State {
                 deleter: if let Change::Overwrite(..) = change { Some(request) } else { self.deleter },
                 ..self.ended(false)
             },
+            // A replica that never had the empty key takes its next creation for an update.
+            Some(_) if matches!(change, Change::Update(..)) && self.key.deadline.is_none() => {
+                State { deleter: None, ..self }
+            }
             Some(_) => State { emptied: None, deleter: None, ..self },
         }
     }
