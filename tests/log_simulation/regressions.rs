@@ -5,7 +5,7 @@ use dynomite_log::coverage::{Branch, COVERAGE};
 use dynomite_tests::resp::words;
 
 use crate::faults::Fault::{
-    self, DatastoreEmptied, DiskFull, DiskLost, Isolate, JoinEverywhere, Kill, LostConnection, Start, Stop,
+    self, DatastoreEmptied, DiskFull, DiskLost, Isolate, JoinEverywhere, Kill, LostConnection, Start,
 };
 use crate::histories::{QUORUM, cluster, values};
 use crate::outages::{cut, read};
@@ -17,7 +17,7 @@ const STABLE: u64 = WIDE | STABLE_FAULTS;
 
 const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (WIDE + 1, &[], &[Branch::GapWhileWhole]),
-    (WIDE + 287, &[], &[Branch::ReplyBeforeGoodbye]),
+    (STABLE + 1_610_000_240, &[], &[Branch::ReplyBeforeGoodbye]),
     (STABLE + 720_003_805, &[], &[Branch::EqualDirtyValue]),
     (WIDE + 2715, &[], &[Branch::EvictedBeforeImage, Branch::BatchWithoutCommand]),
     (WIDE + 9021, &[], &[Branch::InheritedDeadline]),
@@ -97,6 +97,14 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 1_410_008_227, &[], &[]),
     // The last batch of a slow datastore outlasts its fault.
     (STABLE + 1_210_002_710, &[], &[]),
+    // One datacenter empties a key and creates it again, while another one updates it.
+    (STABLE + 1_510_004_513, &[], &[]),
+    // The source keeps a void write, whose repetition reaches a replica that was rebuilt from it.
+    (STABLE + 1_510_009_274, &[], &[]),
+    // All markers are flushed while the clock of one datastore is ahead.
+    (STABLE + 1_510_009_405, &[], &[]),
+    // A flushed datastore is compared with one that has just gone back to an early save.
+    (STABLE + 1_610_001_249, &[], &[]),
     // All markers are flushed, and no key is.
     (STABLE + 1_010_000_063, &[], &[]),
     // A flushed datastore begins a rebuild, and loses its source.
@@ -146,7 +154,7 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     // A leader hands over while it holds the reply to a repeated write.
     (STABLE_FAULTS + WITH_DATABASES + FIRST_WITH_CHANGES + 720_000_400, &[], &[]),
     (STABLE + FIRST_WITH_CHANGES + 9, &[JoinEverywhere, DiskLost, Kill, Isolate, Start], &[Branch::UnknownHolder]),
-    (STABLE + 1, &[Kill, Stop, Start, Start, Isolate, LostConnection], &[Branch::SilentSource]),
+    (STABLE + 1_610_000_003, &[], &[Branch::SilentSource]),
     (STABLE + 23, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
 ];
 
