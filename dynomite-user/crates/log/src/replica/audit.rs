@@ -60,7 +60,7 @@ pub struct Audit {
     /// `None`: the datastore does not tell them.
     counts: Option<KeyCounts>,
     counts_at: Moment,
-    /// The counts are from before the end of a rebuild.
+    /// The counts are from before a flush by another client, or from before the end of a rebuild.
     is_stale: bool,
     new_until: Moment,
     /// The only replica of a datacenter has served on a new connection while no witness was reachable.
@@ -332,6 +332,8 @@ impl Audit {
             self.is_stale = false;
             state.log.archive.on_info(info, state.log.store.floor());
         }
+        // Earlier counts would make the emptied datastore look as good as one that still has the keys.
+        self.is_stale |= has_met_flush;
         self.complete_flush_check(state, flight, has_met_flush, cx);
         if !self.is_audited(&state.phase, cx) {
             self.check = None;
