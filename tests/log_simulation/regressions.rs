@@ -105,6 +105,10 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 1_510_009_405, &[], &[]),
     // A flushed datastore is compared with one that has just gone back to an early save.
     (STABLE + 1_610_001_249, &[], &[]),
+    // A decision meets a flush just before all other replicas lose their markers.
+    (STABLE + 1_710_003_058, &[], &[]),
+    // A late push has a deadline, which a later PERSIST has removed.
+    (STABLE + 1_710_000_065, &[], &[]),
     // All markers are flushed, and no key is.
     (STABLE + 1_010_000_063, &[], &[]),
     // A flushed datastore begins a rebuild, and loses its source.

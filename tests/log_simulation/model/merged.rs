@@ -39,6 +39,8 @@ struct Step<'a> {
     may_be_replaced_by: u64,
     /// The changes of the deadline whose stamps are certainly later, as bits.
     replaced_by: u64,
+    /// Those of them that remove the deadline.
+    removed_by: u64,
     /// The removals of elements that the request may not have seen, as bits.
     unseen_removals: u64,
 }
@@ -216,6 +218,7 @@ impl<'a> Model<'a> {
                 before: 0,
                 may_be_replaced_by: 0,
                 replaced_by: 0,
+                removed_by: 0,
                 unseen_removals: 0,
             }));
         }
@@ -238,13 +241,16 @@ impl<'a> Model<'a> {
             };
             let before = steps.iter().enumerate().filter(precedes).map(|(number, _)| 1 << number).sum();
             let replaced_by = steps.iter().enumerate().filter(is_later).map(|(number, _)| 1 << number).sum();
+            let removes = |(_, one): &(usize, &Step<'_>)| matches!(one.change, Change::Deadline(None));
+            let removed_by =
+                steps.iter().enumerate().filter(is_later).filter(removes).map(|(number, _)| 1 << number).sum();
             let is_unseen_removal = |(_, one): &(usize, &Step<'_>)| {
                 one.removes() && one.request != later.request && !self.sees(one.request, later.request)
             };
             let unseen_removals =
                 steps.iter().enumerate().filter(is_unseen_removal).map(|(number, _)| 1 << number).sum();
             let may_be_replaced_by = steps.iter().enumerate().filter(replaces).map(|(number, _)| 1 << number).sum();
-            steps[at] = Step { before, may_be_replaced_by, replaced_by, unseen_removals, ..steps[at] };
+            steps[at] = Step { before, may_be_replaced_by, replaced_by, removed_by, unseen_removals, ..steps[at] };
         }
         steps
     }
@@ -327,7 +333,8 @@ impl<'a> Model<'a> {
             // The stamps alone order deadlines. A replica that has the later one first never applies this one, also if that
             // has ended with a concurrent removal of the last element.
             Change::Deadline(_) if done & step.replaced_by != 0 => {
-                return (state.key.deadline.is_some() || is_emptied).then(|| state.clone()).into_iter().collect();
+                let is_decided = state.key.deadline.is_some() || is_emptied || done & step.removed_by != 0;
+                return is_decided.then(|| state.clone()).into_iter().collect();
             }
             Change::Deadline(_) if step.may_be_replaced_by != 0 && may_be_skipped => {
                 return vec![state.clone().changed(step.change, step.request), state.clone()];
