@@ -109,6 +109,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 1_710_003_058, &[], &[]),
     // A late push has a deadline, which a later PERSIST has removed.
     (STABLE + 1_710_000_065, &[], &[]),
+    // An emptied datastore is rebuilt while only its own log has a concurrent write.
+    (STABLE + 1_810_007_507, &[], &[]),
     // All markers are flushed, and no key is.
     (STABLE + 1_010_000_063, &[], &[]),
     // A flushed datastore begins a rebuild, and loses its source.

@@ -27,7 +27,8 @@ pub struct Checkpoint {
     at: Moment,
     /// The entries that all had applied.
     everywhere: Vector,
-    /// The entries that any had applied. No other entry is concurrent with those of `everywhere`.
+    /// The entries that this replica had applied, or another one had logged. No other entry is concurrent with
+    /// those of `everywhere`.
     anywhere: Vector,
 }
 
@@ -42,9 +43,13 @@ impl Replica {
         let (mut everywhere, mut anywhere) = (self.markers.stored().clone(), self.state.applied.clone());
         everywhere.meet(&self.state.applied);
         for member in cx.others().filter(|_| Rule::Stability.holds()) {
-            let applied = cx.peers.last_report(member.id).map(|report| report.applied.clone()).unwrap_or_default();
-            everywhere.meet(&applied);
-            anywhere.join(&applied);
+            let Some(report) = cx.peers.last_report(member.id) else {
+                everywhere = Vector::default();
+                continue;
+            };
+            everywhere.meet(&report.applied);
+            // A datastore that has lost data may get the entries of others again before the concurrent ones of its own replica.
+            anywhere.join(&report.logged);
         }
         self.repair.hold_back(&mut everywhere);
         if (!self.state.log.floor().includes(&everywhere) || self.state.log.reduced.is_active())
