@@ -269,7 +269,8 @@ impl Verifier {
         self.redials.load(Ordering::Relaxed)
     }
 
-    fn redial(&self) {
+    /// Lets all workers dial their lost links at once.
+    pub fn redial(&self) {
         self.redials.fetch_add(1, Ordering::Relaxed);
     }
 

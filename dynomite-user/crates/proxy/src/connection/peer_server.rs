@@ -270,6 +270,10 @@ impl<H: Host> Worker<H> {
             self.review_exclusion();
             return self.end_peer(index, Stat::peer_strangers_refused);
         };
+        // The caller has returned, and would count as unreachable until the next attempt, which may be seconds away.
+        if self.io.peers.is_unreachable(&caller) {
+            self.control.members.verifier.redial();
+        }
         if let Some(peer) = self.peer_mut(index) {
             peer.caller = Some(caller);
         }

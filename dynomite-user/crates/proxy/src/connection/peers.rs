@@ -340,6 +340,13 @@ impl<T: Transport> Peers<T> {
         self.link_of(peer, lane).map_or(Dialect::Native, |index| self.links[index].dialect())
     }
 
+    /// Returns true if the member at this address has lost all its links, and has not refused new ones.
+    pub fn is_unreachable(&self, address: &str) -> bool {
+        let is_lost = |status: &PeerStatus| status.was_lost() && !status.has_links() && !status.rejects();
+        let mut peers = self.by_id.iter().flatten().filter(|peer| !peer.is_disabled);
+        peers.any(|peer| is_lost(&peer.peer_status) && peer.peer_status.id() == address)
+    }
+
     /// Handles a command of an operator for one peer or all. Returns the connections to close and reopen.
     pub fn command(&mut self, verb: PeerVerb, name: Option<&str>, now: Moment) -> Vec<usize> {
         let mut reset = Vec::new();
