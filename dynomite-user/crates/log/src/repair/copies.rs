@@ -135,7 +135,7 @@ impl Repair {
         for image in images {
             let skipped = self.skipped_by(view.peers.last_report(from), state, &image.key);
             let ends_with = taken.includes(state.log.floor()).then_some(image.ends_with);
-            let third = self.third_source(&image.key, from, view);
+            let third = self.queue.stale().get(&image.key).and_then(|_| self.third_source(&image.key, from, view));
             let has_alternative = third.is_some();
             let offer = Evidence::Offer(Remote { skipped, ends_with, has_alternative, ..remote(&image, state) });
             match self.resolve(state, &image.key, offer, view) {

@@ -39,6 +39,7 @@ use crate::model::version::Version;
 use crate::repair::queue::Queue;
 use crate::repair::resync::ResyncCause;
 use crate::repair::serve::Server;
+use crate::replica::streams::Streams;
 use crate::state::ReplicaState;
 use crate::state::phase::Phase;
 use crate::transport::message::{Content, Message, Sample};
@@ -287,7 +288,14 @@ impl Audit {
     }
 
     /// Adds the reads that follow the entries of a batch.
-    pub fn plan_inquiry(&mut self, state: &ReplicaState, flight: &mut Flight, gives_keys: bool, view: &View) {
+    pub fn plan_inquiry(
+        &mut self,
+        state: &ReplicaState,
+        streams: &Streams,
+        flight: &mut Flight,
+        gives_keys: bool,
+        view: &View,
+    ) {
         let gives_keys = gives_keys && self.is_audited(&state.phase, view);
         // The first marker of a whole datastore must say whether it was flushed during its rebuild.
         let ends_rebuild = state.phase.checks_own_keys() && flight.batch.count() > 0;
@@ -309,6 +317,10 @@ impl Audit {
         if let Some(sample) = sample {
             push_deadlines(sample.keys.iter().map(|(key, _)| key), &mut flight.batch, view);
             flight.inquiry.sample = Some(sample);
+        }
+        // A datastore that catches up may lack the very keys that the other replica has lost.
+        if !streams.is_catching_up() {
+            self.samples.plan_lookups(&state.phase, flight, view);
         }
     }
 

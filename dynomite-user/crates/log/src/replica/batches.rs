@@ -127,11 +127,7 @@ impl Replica {
         let may_write = may_write && !is_read_only && flight.applied.includes(&self.state.own_entries());
         let may_write = may_write && !self.waits_for_stream(flight, cx);
         let gives_keys = self.gives_keys(flight, may_write, cx);
-        self.audit.plan_inquiry(&self.state, flight, gives_keys, cx);
-        // A datastore that catches up may lack the very keys that the other replica has lost.
-        if !self.streams.is_catching_up() {
-            self.audit.samples.plan_lookups(&self.state.phase, flight, cx);
-        }
+        self.audit.plan_inquiry(&self.state, &self.streams, flight, gives_keys, cx);
         self.plan_readings(flight, cx);
         plan_search(&self.state.eviction, flight, jobs, cx);
         self.executor.limits.plan(flight, jobs, cx);

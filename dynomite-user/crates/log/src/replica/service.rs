@@ -92,8 +92,8 @@ impl Replica {
             return false;
         }
         let ReplicaState { log, applied, speculation, .. } = &self.state;
-        let is_old = |since| view.now.since(since) >= view.extended(LAG_MAX);
-        if !log.waiting_since(applied).is_some_and(is_old) {
+        let is_old = |age: Duration| age >= view.extended(LAG_MAX);
+        if !log.waiting_since(applied).is_some_and(|since| is_old(view.now.since(since))) {
             return false;
         }
         // No call waits for the backlog of another datacenter, but a successor would have to apply the decisions behind it.
@@ -105,7 +105,7 @@ impl Replica {
         }
         // The leader's own decisions count as applied only with the next batch, but its datastore has them.
         let oldest = log.beyond(&passed).find(|entry| !speculation.includes(entry));
-        let oldest = oldest.filter(|entry| log.age_of(entry, view.now) >= view.extended(LAG_MAX));
+        let oldest = oldest.filter(|entry| is_old(log.age_of(entry, view.now)));
         let mut near = view.members.group().filter_map(|id| view.peers.report(id, view.now));
         oldest.is_some_and(|entry| {
             near.any(|report| entry.is_within(&report.applied) && report.applied.includes(&self.state.applied))

@@ -62,8 +62,7 @@ impl Samples {
         self.0.iter().any(|lookup| matches!(lookup.step, Step::Listed(_)))
     }
 
-    /// Call this right after `Audit::plan_inquiry`, because the replies are read in that order.
-    pub fn plan_lookups(&mut self, phase: &Phase, flight: &mut Flight, view: &View) {
+    pub(super) fn plan_lookups(&mut self, phase: &Phase, flight: &mut Flight, view: &View) {
         let mut lookups = std::mem::take(&mut self.0);
         lookups.retain(|_| phase.is_whole());
         for Lookup { class, cursor, step, .. } in &mut lookups {
