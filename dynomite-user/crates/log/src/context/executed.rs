@@ -122,3 +122,28 @@ impl ExecutedCalls {
         is_clean
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn repeated(requests: &[&str]) -> Call {
+        let mut frames = String::new();
+        for request in requests {
+            frames += &format!("*{}\r\n", request.split(' ').count());
+            frames.extend(request.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())));
+        }
+        Call { frames: frames.into(), is_repeated: true, has_writes: true, ..Call::default() }
+    }
+
+    #[test]
+    fn a_kept_void_write_stops_only_the_calls_that_may_use_its_key() {
+        let (mut calls, now) = (ExecutedCalls::default(), Moment::default());
+        calls.on_void_kept(Some(b"kept"), now);
+        assert!(calls.may_repeat(&repeated(&["INCR other"]), now));
+        assert!(calls.may_repeat(&repeated(&["MULTI", "INCR other", "EXEC"]), now));
+        assert!(!calls.may_repeat(&repeated(&["INCR kept"]), now));
+        assert!(!calls.may_repeat(&repeated(&["MULTI", "INCR other", "INCR kept", "EXEC"]), now));
+        assert!(!calls.may_repeat(&repeated(&["EVAL return 1 other"]), now));
+    }
+}

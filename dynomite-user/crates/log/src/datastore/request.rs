@@ -54,8 +54,13 @@ pub fn needs_refused_value(request: &Request<'_>) -> bool {
     request.protocol == Protocol::Resp && (Form::of(request) != Form::Delete || forms::needs_leader(request))
 }
 
+pub fn is_bracket(request: &Request<'_>) -> bool {
+    matches!(request.command.name, "multi" | "exec")
+}
+
 /// Returns true for a request that uses only the keys that it names.
 pub fn names_its_keys(request: &Request<'_>) -> bool {
     let command = request.command;
-    request.key.is_some() && command.keys != Keys::None && !command.runs_script() && !command.name.starts_with("sort")
+    let has_keys = request.key.is_some() && command.keys != Keys::None;
+    has_keys && !command.runs_script() && !command.name.starts_with("sort") || is_bracket(request)
 }

@@ -16,6 +16,7 @@ use super::calls::{Plan, Planned};
 use crate::context::Context;
 use crate::datastore::batch::Batch;
 use crate::datastore::redis::recorder::{self, Target, owners};
+use crate::datastore::request::is_bracket;
 use crate::model::call::Call;
 use crate::model::version::Version;
 use crate::repair::queue::Queue;
@@ -68,10 +69,6 @@ impl Scripts {
         let at = self.targets.binary_search_by_key(&request.frame.as_ptr().addr(), |(address, _)| *address).ok()?;
         Some(&self.targets[at].1)
     }
-}
-
-fn is_bracket(request: &Request<'_>) -> bool {
-    matches!(request.command.name, "multi" | "exec")
 }
 
 impl Executor {
