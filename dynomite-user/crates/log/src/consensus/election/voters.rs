@@ -68,6 +68,10 @@ impl Election {
         }
         if *voters != *self.voters() {
             invariant!(voters.len().abs_diff(self.voters().len()) <= 1, "the voters change one at a time");
+            tracing::debug!(
+                "proposes the voters {:?}",
+                voters.iter().map(|voter| cx.ring.name(voter.0).to_string()).collect::<Vec<_>>()
+            );
             let seats = (self.voters().len() + own.vacancies).min(owners().count());
             if let Role::Leader(own) = &mut self.role {
                 own.vacancies = seats.saturating_sub(voters.len());
