@@ -27,6 +27,11 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 720_006_003, &[], &[]),
     (STABLE + 720_001_571, &[], &[Branch::RecalledStamps]),
     (STABLE_FAULTS + WITH_MEMCACHED + 720_000_053, &[], &[Branch::LateFlushOfCache]),
+    // The source has lost its marker and its log, and another log has the entries of its keys.
+    (STABLE + 1_810_000_641, &[], &[]),
+    (STABLE + 1_910_000_505, &[], &[]),
+    // A transaction is repeated after a handover, while another key keeps a void write.
+    (STABLE + 1_910_003_859, &[], &[]),
     // An evicting datastore is flushed before its first keys are counted.
     (STABLE + 720_006_039, &[], &[]),
     // A witness begins its own rebuild while it is asked for a sample.

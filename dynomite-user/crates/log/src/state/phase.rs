@@ -87,6 +87,13 @@ pub struct Survey {
     pub since: Moment,
 }
 
+impl Survey {
+    /// Returns true if the datastore has keys of this shard, and neither a marker nor the log says which entries they contain.
+    pub fn has_unknown_position(&self) -> bool {
+        self.marker.is_none() && self.keys > 0 && !self.is_newcomer && self.unmarked_score == 0
+    }
+}
+
 /// A replica that stops takes no more messages, and applies its log. Its last batch writes only the marker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stop {

@@ -224,7 +224,10 @@ impl Replica {
             let keys = self.state.phase.survey().keys;
             tracing::warn!("no replica is complete, so the others are rebuilt from the {keys} keys of this datastore");
             self.repair.losses.report_gap(&self.state, cx);
-            self.become_source(Vector::default(), unheard, cx);
+            // Keys without a position may contain every entry, and a replay behind a gap could not make them complete either.
+            let log = &self.state.log;
+            let repeats_writes = self.state.phase.survey().has_unknown_position() && !log.floor().is_empty();
+            self.become_source(if repeats_writes { log.logged().clone() } else { Vector::default() }, unheard, cx);
         }
     }
 
