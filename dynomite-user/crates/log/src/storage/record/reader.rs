@@ -23,6 +23,7 @@ pub(crate) struct Reader {
     /// The number of bytes that it has got, and those of them that are no whole frame yet.
     offset: u64,
     rest: Vec<u8>,
+    is_behind_header: bool,
     proposed: VecDeque<Arc<Entry>>,
 }
 
@@ -33,10 +34,14 @@ impl Reader {
 
     /// Takes the next bytes, and returns the committed entries that they complete.
     pub fn read(&mut self, bytes: &[u8]) -> Vec<Arc<Entry>> {
-        let header = (self.offset == 0).then(|| split_header(bytes).ok().flatten()).flatten();
-        self.rest.extend_from_slice(header.map_or(bytes, |(_, rest)| rest));
+        self.rest.extend_from_slice(bytes);
         self.offset += bytes.len() as u64;
         let (mut entries, mut rest) = (Vec::new(), &self.rest[..]);
+        if !self.is_behind_header {
+            // A piece takes the room that an answer has left, so it may end within the header.
+            let Ok(Some((_, frames))) = split_header(rest) else { return entries };
+            (rest, self.is_behind_header) = (frames, true);
+        }
         while let Some((records, after)) = Frame::decode(rest) {
             for record in records {
                 match record {
@@ -51,5 +56,28 @@ impl Reader {
         }
         self.rest.drain(..self.rest.len() - rest.len());
         entries
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::position::{Origin, Vector};
+    use crate::model::version::Version;
+    use crate::storage::record::header;
+
+    #[test]
+    fn the_size_of_the_pieces_does_not_change_the_entries() {
+        let mut file = header(Version::NEWEST);
+        for number in 1..=3 {
+            let (seen, effects) = (Vector::default(), "e".into());
+            let entry = Entry { origin: Origin(7), number, micros: 9, shard: 1, seen, decision: None, effects };
+            Record::Entry(entry.into()).encode(&mut file);
+        }
+        for size in 1..=file.len() {
+            let mut reader = Reader::default();
+            let entries = file.chunks(size).flat_map(|piece| reader.read(piece));
+            assert_eq!(entries.map(|entry| entry.number).collect::<Vec<_>>(), [1, 2, 3], "pieces of {size} bytes");
+        }
     }
 }
