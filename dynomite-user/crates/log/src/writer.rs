@@ -189,9 +189,7 @@ impl Writer {
 
     /// Takes the bytes that `Output::pieces` has asked for.
     pub fn on_file_piece(&mut self, shard: u64, piece: FilePiece, bytes: &[u8]) {
-        if let Some(Shard { replica: Some(replica), cx, .. }) = self.woken(shard) {
-            replica.on_file_piece(piece, bytes, cx);
-        }
+        self.with_replica(shard, |replica, cx| replica.on_file_piece(piece, bytes, cx));
     }
 
     /// A node that is not willing hands over the lead, and passes its calls to other replicas.
@@ -216,6 +214,7 @@ impl Writer {
     /// Passes an event to every shard.
     fn each(&mut self, mut act: impl FnMut(&mut Shard)) {
         for shard in self.shards.values_mut() {
+            let _span = shard.span();
             shard.require_review();
             act(shard);
         }
@@ -226,6 +225,15 @@ impl Writer {
         let shard = self.shards.get_mut(&id)?;
         shard.require_review();
         Some(shard)
+    }
+
+    /// Passes such an event to the replica of a shard.
+    fn with_replica(&mut self, id: u64, act: impl FnOnce(&mut Replica, &mut Context)) {
+        let Some(shard) = self.woken(id) else { return };
+        let _span = shard.span();
+        if let Some(replica) = &mut shard.replica {
+            act(replica, &mut shard.cx);
+        }
     }
 
     fn ids(&self, selects: impl Fn(&Shard) -> bool) -> ShardIds {

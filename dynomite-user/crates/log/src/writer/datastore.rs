@@ -95,9 +95,7 @@ impl Writer {
 
     /// Takes the files that `Output::older_files` has asked for.
     pub fn on_older_files(&mut self, shard: u64, files: &Recovered) {
-        if let Some(Shard { replica: Some(replica), cx, .. }) = self.woken(shard) {
-            replica.on_older_files(files, cx);
-        }
+        self.with_replica(shard, |replica, cx| replica.on_older_files(files, cx));
     }
 
     /// Returns how many batches were sent on this connection, and how many of them are answered.

@@ -234,7 +234,7 @@ impl Shard {
 
     /// Lets the traces name this shard as its directory does, until the result is dropped.
     #[inline]
-    fn span(&self) -> EnteredSpan {
+    pub(super) fn span(&self) -> EnteredSpan {
         tracing::debug_span!("shard", shard = format_args!("{:016x}", self.cx.tokens.id())).entered()
     }
 

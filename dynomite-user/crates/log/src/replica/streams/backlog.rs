@@ -114,7 +114,8 @@ impl Backlog {
             |one: &&mut Transfer| one.asker == piece.asker && one.is_waiting && one.walk.expects(piece, &log.archive);
         let Some(transfer) = self.transfers.iter_mut().find(is_meant) else { return };
         let Some(entries) = transfer.walk.read(piece, bytes) else {
-            tracing::warn!("the files of the log lack entries that another replica needs, so it gets keys instead");
+            let asker = cx.ring.name(piece.asker);
+            tracing::warn!("the files of the log lack entries that {asker} needs, so it gets keys instead");
             log.reduced.forget_files(log.store.floor());
             for transfer in self.transfers.drain(..) {
                 transfer.end(cx);
