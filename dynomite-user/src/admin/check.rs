@@ -370,6 +370,10 @@ fn balance(reports: &Reports<'_>, found: &mut Findings) {
     }
     // The keys of a rack are uneven until its copies have ended.
     racks.retain(|_, nodes| nodes.iter().all(|(member, _)| !member.is_busy()));
+    // The figures of a datastore that is down are outdated.
+    for (member, _) in reports.iter().filter(|(_, report)| report.figures.is_datastore_up == Some(false)) {
+        racks.remove(&(&member.datacenter, &member.rack));
+    }
     for nodes in racks.values() {
         let is_above = |value: u64, of: fn(&api::Datastore) -> u64, least: u64| {
             let mean = nodes.iter().map(|(_, datastore)| of(datastore)).sum::<u64>() / nodes.len() as u64;

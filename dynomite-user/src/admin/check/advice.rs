@@ -25,7 +25,7 @@ pub fn for_absent(addresses: &str, members: &[MemberRow]) -> String {
         );
     }
     format!(
-        "start {them}; after a permanent loss, run `dynomite init --replace` for a new host, or `dynomite admin remove {}`",
+        "start {them}, or repair the network; after a permanent loss, run `dynomite init --replace` for a new host, or `dynomite admin remove {}`",
         names.join(",")
     )
 }

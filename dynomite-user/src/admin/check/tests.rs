@@ -43,6 +43,13 @@ fn no_rebalance_is_suggested_for_caches_of_different_sizes() {
 }
 
 #[test]
+fn a_datastore_that_is_down_is_not_compared_with_its_rack() {
+    finds("PROBLEM  b:1: its datastore is down", |report| {
+        (report.figures.is_datastore_up, report.datastore) = (Some(false), Some(api::Datastore::default()));
+    });
+}
+
+#[test]
 fn the_removal_of_a_node_is_suggested_only_while_no_key_waits_for_a_copy() {
     let action = |keys_in_doubt| {
         let mut report = NodeReport::default();
