@@ -30,6 +30,7 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     // The source has lost its marker and its log, and another log has the entries of its keys.
     (STABLE + 1_810_000_641, &[], &[]),
     (STABLE + 1_910_000_505, &[], &[]),
+    (STABLE + 2_010_007_563, &[], &[]),
     // A transaction is repeated after a handover, while another key keeps a void write.
     (STABLE + 1_910_003_859, &[], &[]),
     // An evicting datastore is flushed before its first keys are counted.

@@ -139,6 +139,8 @@ impl Losses {
             crate::base::coverage::COVERAGE.with_borrow_mut(|coverage| coverage.has_emptied_cache = true);
         } else if entries > 0 || lacks_keys {
             self.report_loss(entries.max(1), "no datastore has them, and the logs have dropped them", cx);
+        } else if survey.has_unknown_position && !state.log.logged().is_empty() && !state.eviction.evicts_marker() {
+            self.report_loss(1, "the best datastore has lost its position, and no log knows which writes it has", cx);
         }
     }
 

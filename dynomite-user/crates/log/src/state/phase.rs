@@ -82,16 +82,11 @@ pub struct Survey {
     pub unmarked: Vector,
     /// The number of those entries that count when a source is chosen.
     pub unmarked_score: u64,
+    /// The keys have no marker, and the log does not know which entries they contain.
+    pub has_unknown_position: bool,
     /// The datastore has lost keys, and those that it still has are right. `keys` is 0, so that a rebuild deletes none of them.
     pub is_short: bool,
     pub since: Moment,
-}
-
-impl Survey {
-    /// Returns true if the datastore has keys of this shard, and neither a marker nor the log says which entries they contain.
-    pub fn has_unknown_position(&self) -> bool {
-        self.marker.is_none() && self.keys > 0 && !self.is_newcomer && self.unmarked_score == 0
-    }
 }
 
 /// A replica that stops takes no more messages, and applies its log. Its last batch writes only the marker.

@@ -308,6 +308,7 @@ impl Replica {
         };
         self.state.phase.set_survey(Survey {
             unmarked_score,
+            has_unknown_position: has_lost_marker && unmarked_score == 0,
             marker,
             last_keys,
             keys,

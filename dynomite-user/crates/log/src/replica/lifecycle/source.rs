@@ -224,10 +224,9 @@ impl Replica {
             let keys = self.state.phase.survey().keys;
             tracing::warn!("no replica is complete, so the others are rebuilt from the {keys} keys of this datastore");
             self.repair.losses.report_gap(&self.state, cx);
-            // Keys without a position may contain every entry, and a replay behind a gap could not make them complete either.
-            let log = &self.state.log;
-            let repeats_writes = self.state.phase.survey().has_unknown_position() && !log.floor().is_empty();
-            self.become_source(if repeats_writes { log.logged().clone() } else { Vector::default() }, unheard, cx);
+            // Keys without a position may contain any entry, so a replay could execute it twice.
+            let skipped = self.state.phase.survey().has_unknown_position.then(|| self.state.log.logged().clone());
+            self.become_source(skipped.unwrap_or_default(), unheard, cx);
         }
     }
 
