@@ -243,6 +243,7 @@ impl Phase {
     /// If no replica is complete, any datastore with a position is preferred to this one. Its log has all its writes.
     pub fn rank_last(&mut self) {
         self.survey.marker.iter_mut().for_each(|marker| marker.is_whole = false);
+        self.survey.unmarked_score = 0;
     }
 
     /// The datastore has stopped being whole because it lacks most keys.
@@ -368,5 +369,19 @@ impl Phase {
             );
         }
         self.enter(Stage::SetAside(history));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_datastore_that_loses_its_keys_after_its_marker_ranks_last() {
+        let mut phase = Phase::new(false);
+        phase.set_survey(Survey { keys: 50, unmarked_score: 200, ..Survey::default() });
+        assert_eq!(phase.content(&Vector::default()), Content::Partial { entries: 200, keys: 50 });
+        phase.on_shortfall();
+        assert_eq!(phase.content(&Vector::default()), Content::Partial { entries: 0, keys: 0 });
     }
 }
