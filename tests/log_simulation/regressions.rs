@@ -31,6 +31,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 1_810_000_641, &[], &[]),
     (STABLE + 1_910_000_505, &[], &[]),
     (STABLE + 2_010_007_563, &[], &[]),
+    // The source has restarted from a save without a marker, and its log has later entries.
+    (STABLE + 1_510_008_904, &[], &[]),
     // A transaction is repeated after a handover, while another key keeps a void write.
     (STABLE + 1_910_003_859, &[], &[]),
     // An evicting datastore is flushed before its first keys are counted.

@@ -234,6 +234,11 @@ impl OutsideFlushes {
         self.suspects.values().any(|suspect| suspect.has_fallen)
     }
 
+    /// Returns true if the datastore has executed no flush since its start.
+    pub fn has_counted_none(&self) -> bool {
+        self.expected == Some(0)
+    }
+
     pub fn has_suspects(&self) -> bool {
         !self.suspects.is_empty()
     }

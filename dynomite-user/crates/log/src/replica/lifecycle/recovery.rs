@@ -308,7 +308,8 @@ impl Replica {
         };
         self.state.phase.set_survey(Survey {
             unmarked_score,
-            has_unknown_position: has_lost_marker && unmarked_score == 0,
+            // Without a flush, the datastore has started from a save that has no marker, and that may have any age.
+            has_unknown_position: has_lost_marker && (unmarked_score == 0 || self.audit.flushes.has_counted_none()),
             marker,
             last_keys,
             keys,
