@@ -125,13 +125,14 @@ impl ExecutedCalls {
 
 #[cfg(test)]
 mod tests {
+    use dynomite_protocol::resp::encode;
+
     use super::*;
 
     fn repeated(requests: &[&str]) -> Call {
-        let mut frames = String::new();
+        let mut frames = Vec::new();
         for request in requests {
-            frames += &format!("*{}\r\n", request.split(' ').count());
-            frames.extend(request.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())));
+            encode::command(&request.split(' ').collect::<Vec<_>>(), &mut frames);
         }
         Call { frames: frames.into(), is_repeated: true, has_writes: true, ..Call::default() }
     }

@@ -23,7 +23,6 @@ pub(crate) struct Reader {
     /// The number of bytes that it has got, and those of them that are no whole frame yet.
     offset: u64,
     rest: Vec<u8>,
-    is_behind_header: bool,
     proposed: VecDeque<Arc<Entry>>,
 }
 
@@ -37,10 +36,10 @@ impl Reader {
         self.rest.extend_from_slice(bytes);
         self.offset += bytes.len() as u64;
         let (mut entries, mut rest) = (Vec::new(), &self.rest[..]);
-        if !self.is_behind_header {
-            // A piece takes the room that an answer has left, so it may end within the header.
+        // A piece takes the room that an answer has left, so it may end within the header, which then stays in `rest`.
+        if rest.len() as u64 == self.offset {
             let Ok(Some((_, frames))) = split_header(rest) else { return entries };
-            (rest, self.is_behind_header) = (frames, true);
+            rest = frames;
         }
         while let Some((records, after)) = Frame::decode(rest) {
             for record in records {
