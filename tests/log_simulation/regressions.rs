@@ -27,6 +27,10 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 720_006_003, &[], &[]),
     (STABLE + 720_001_571, &[], &[Branch::RecalledStamps]),
     (STABLE_FAULTS + WITH_MEMCACHED + 720_000_053, &[], &[Branch::LateFlushOfCache]),
+    // A member stops in the cluster's first second, and the logs then overflow.
+    (STABLE + 2_110_002_433, &[], &[]),
+    (STABLE + 1_610_000_173, &[], &[]),
+    (STABLE + 1_710_009_466, &[], &[]),
     // The source has lost its marker and its log, and another log has the entries of its keys.
     (STABLE + 1_810_000_641, &[], &[]),
     (STABLE + 1_910_000_505, &[], &[]),

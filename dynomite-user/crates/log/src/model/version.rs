@@ -79,6 +79,14 @@ struct Link {
     told: Option<Announcement>,
 }
 
+/// All members are ready for a newer version, and `SETTLING_TIME` runs.
+struct Agreement {
+    since: Moment,
+    /// The last announcements on the links that are lost since then. Without them, a member that stops now would keep the
+    /// cluster at the old version for its whole outage, and the oldest version cannot merge after a long one.
+    absent: SortedMap<NodeId, Announcement>,
+}
+
 #[derive(Default)]
 pub struct Negotiation {
     reads: Version,
@@ -86,8 +94,7 @@ pub struct Negotiation {
     /// An earlier process of this node still serves clients, and its release is unknown.
     has_predecessor: bool,
     links: SortedMap<NodeId, Link>,
-    /// Since when all members are ready for a newer version.
-    agreed_since: Option<Moment>,
+    agreement: Option<Agreement>,
 }
 
 impl Negotiation {
@@ -113,7 +120,11 @@ impl Negotiation {
     }
 
     pub fn on_link_lost(&mut self, id: NodeId) {
-        self.links.remove(&id);
+        if let Some(link) = self.links.remove(&id)
+            && let Some(agreement) = &mut self.agreement
+        {
+            agreement.absent.insert(id, link.heard);
+        }
     }
 
     pub fn on_announcement(&mut self, from: NodeId, heard: Announcement) {
@@ -151,8 +162,7 @@ impl Negotiation {
         // A link to a node outside the ring is that of a replaced process, or of a node that this one has yet to learn of.
         let linked = self.links.values().map(|link| link.heard.reads);
         let ready = if self.has_predecessor { self.uses } else { linked.fold(self.reads, Version::min) };
-        let heard =
-            |id: &NodeId| self.links.get(id).map(|link| link.heard).filter(|one| one.members == ring.fingerprint());
+        let heard = |id: &NodeId| self.last_heard(*id).filter(|one| one.members == ring.fingerprint());
         let neighbours = ring.rack().iter().filter(|id| **id != own);
         let rack_ready = neighbours.map(|id| heard(id).unwrap_or_default().ready).fold(ready, Version::min);
         let of_rack =
@@ -160,11 +170,23 @@ impl Negotiation {
         let agreed = ring.racks().filter(|rack| !rack.contains(&own)).map(of_rack).fold(rack_ready, Version::min);
         // A node that knows no other member may yet meet a cluster of an earlier release.
         let is_agreed = agreed > self.uses && ring.has(own) && ring.racks().flatten().nth(1).is_some();
-        self.agreed_since = self.agreed_since.or(Some(now)).filter(|_| is_agreed);
-        if self.agreed_since.take_if(|since| now.since(*since) >= SETTLING_TIME).is_some() {
-            self.uses = agreed;
+        match &self.agreement {
+            _ if !is_agreed => self.agreement = None,
+            None => self.agreement = Some(Agreement { since: now, absent: SortedMap::default() }),
+            Some(agreement) if now.since(agreement.since) >= SETTLING_TIME => {
+                self.uses = agreed;
+                self.agreement = None;
+            }
+            Some(_) => {}
         }
         (ready, rack_ready)
+    }
+
+    fn last_heard(&self, id: NodeId) -> Option<Announcement> {
+        match self.links.get(&id) {
+            Some(link) => Some(link.heard),
+            None => self.agreement.as_ref()?.absent.get(&id).copied(),
+        }
     }
 }
 
@@ -186,12 +208,24 @@ mod tests {
 
     /// Returns the version that each node uses after three seconds.
     fn check(links: &[(usize, usize)], change: impl FnOnce(&mut [(Negotiation, Ring)])) -> [u8; 4] {
+        check_with_event(links, change, |_| {})
+    }
+
+    /// The same, with an event after half of `SETTLING_TIME`.
+    fn check_with_event(
+        links: &[(usize, usize)],
+        change: impl FnOnce(&mut [(Negotiation, Ring)]),
+        event: impl Fn(&mut [(Negotiation, Ring)]),
+    ) -> [u8; 4] {
         let mut nodes = [0, 1, 2, 3].map(|at| (Negotiation::new(Version::NEWEST), ring_at(at, &[0, 1, 2, 3])));
         change(&mut nodes);
         for (one, other) in links.iter().flat_map(|(one, other)| [(*one, *other), (*other, *one)]) {
             nodes[one].0.on_link(NodeId(other as u64));
         }
         for (tenth, at) in (0..30).flat_map(|tenth| (0..4).map(move |at| (tenth, at))) {
+            if (tenth, at) == (5, 0) {
+                event(&mut nodes);
+            }
             let (id, (node, ring)) = (NodeId(at as u64), &mut nodes[at]);
             for (to, announcement) in node.advance(id, ring, Moment(tenth * 100_000_000)) {
                 nodes[to.0 as usize].0.on_announcement(id, announcement);
@@ -206,6 +240,23 @@ mod tests {
         assert_eq!(check(&LINKS, |nodes| nodes[3].0 = Negotiation::new(Version::OLDEST)), [7; 4]);
         assert_eq!(check(&LINKS, |nodes| nodes[3].0.set_predecessor(true)), [7; 4]);
         assert_eq!(check(&[(0, 1), (0, 2)], |_| {}), [7; 4]);
+    }
+
+    #[test]
+    fn a_ready_member_that_stops_does_not_hold_the_version_back_but_an_earlier_release_does() {
+        let stop = |nodes: &mut [(Negotiation, Ring)]| {
+            nodes[3].0 = Negotiation::new(Version::OLDEST);
+            for at in [1, 2] {
+                nodes[at].0.on_link_lost(NodeId(3));
+            }
+        };
+        assert_eq!(check_with_event(&LINKS, |_| {}, stop), [9, 9, 9, 7]);
+        // Node 0 has no link to the returning node, and hears of it only through the others.
+        let downgrade = |nodes: &mut [(Negotiation, Ring)]| {
+            stop(nodes);
+            nodes[2].0.on_link(NodeId(3));
+        };
+        assert_eq!(check_with_event(&LINKS, |_| {}, downgrade), [7; 4]);
     }
 
     #[test]
