@@ -5,6 +5,7 @@ use dynomite_tests::resp::words;
 
 use crate::faults::{Fault, YEAR};
 use crate::histories::{QUORUM, cluster, isolate, status, values, with_and_without};
+use crate::outages;
 use crate::schedule::WIDE;
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
@@ -203,6 +204,26 @@ fn a_rebuild_does_not_take_over_what_a_wrong_clock_has_expired() {
         world.start(1 - ahead);
         assert_eq!(keys(&mut world), ["session"], "{ahead} {is_third_down}");
     }
+}
+
+#[test]
+fn datastores_whose_clock_was_ahead_give_their_keys_to_a_returning_replica_before_they_are_rebuilt_from_it() {
+    let mut world = outages::start(&[3], outages::SMALL_DISK);
+    assert_eq!(ask(&mut world, 0, 0, "SET session kept EX 600"), "+OK\r\n");
+    world.nodes[2].jump = YEAR;
+    world.run(2000);
+    world.kill(0, true);
+    outages::overflow(&mut world, 1);
+    // The rebuild from node 2 leaves node 1 without the expired keys, too.
+    world.kill(1, false);
+    world.empty_datastore(1);
+    world.start(1);
+    world.run(5000);
+    world.nodes[2].jump = 0;
+    world.run(2000);
+    world.start(0);
+    assert_eq!((keys(&mut world).len(), outages::lost(&world)), (101, 0));
+    assert_eq!(values(&mut world, "session"), ["kept"; 3]);
 }
 
 #[test]

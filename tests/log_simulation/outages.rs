@@ -10,7 +10,7 @@ use crate::world::World;
 
 const LIMIT: usize = 256 << 10;
 /// The files of the first kind of disk keep no more than the memory does.
-const SMALL_DISK: u64 = 1;
+pub const SMALL_DISK: u64 = 1;
 pub const LARGE_DISK: u64 = 1000;
 
 pub fn start(racks: &[usize], disk_factor: u64) -> World {

@@ -58,7 +58,13 @@ impl Replica {
                 was_ahead(one) && cx.clocks.is_right(id) || matches!(one.content, Content::Partial { .. })
             })
         };
-        if cx.sources().any(|(member, report)| cx.clocks.is_right(member.id) && !was_ahead(report)) {
+        // A replica that returns from a long outage must first copy the keys that it has missed, and only a complete one gives them.
+        let is_current =
+            |report: &ReplicaReport| report.applied.includes(self.state.log.floor()) && !report.history.has_stale_keys;
+        if cx
+            .sources()
+            .any(|(member, report)| cx.clocks.is_right(member.id) && !was_ahead(report) && is_current(report))
+        {
             self.require_full_resync(ResyncCause::ClockWasAhead, cx);
         } else if cx.clocks.was_wrongly_ahead(cx.wall_micros) && cx.others().all(|member| needs_keys(member.id)) {
             self.repair.losses.report_loss(
