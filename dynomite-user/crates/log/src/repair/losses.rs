@@ -128,18 +128,19 @@ impl Losses {
         let survey = state.phase.survey();
         let mut dropped = state.log.floor().clone();
         cx.reachable().for_each(|(_, report)| dropped.join(&history::beyond(&report.floor, state.log.logged())));
-        let had = survey.marker.as_ref().map_or_else(|| survey.unmarked.clone(), Marker::reached);
+        let had = survey.marker.as_ref().map_or_else(|| survey.unmarked.entries.clone(), Marker::reached);
         // A generation stands for all keys from before the log.
         let count = |(origin, last): (_, u64)| if origin == GENERATION { 1 } else { last - had.get(origin) };
         let entries: u64 = history::beyond(&dropped, &had).iter().map(count).fold(0, u64::saturating_add);
         let lacks_keys = survey.marker.as_ref().is_some_and(|marker| !marker.is_whole);
+        let is_in_doubt = survey.unmarked.doubt.is_some() && !state.log.logged().is_empty();
         // A datastore that may evict every key promises none. One with an older position has outdated values, though.
-        if state.eviction.evicts_marker() && (had.is_empty() || lacks_keys) {
+        if state.eviction.evicts_marker() && (had.is_empty() || lacks_keys) && !is_in_doubt {
             #[cfg(feature = "testing")]
             crate::base::coverage::COVERAGE.with_borrow_mut(|coverage| coverage.has_emptied_cache = true);
         } else if entries > 0 || lacks_keys {
             self.report_loss(entries.max(1), "no datastore has them, and the logs have dropped them", cx);
-        } else if survey.has_unknown_position && !state.log.logged().is_empty() && !state.eviction.evicts_marker() {
+        } else if is_in_doubt {
             self.report_loss(1, "the best datastore has lost its position, and no log knows which writes it has", cx);
         }
     }

@@ -78,15 +78,29 @@ pub struct Survey {
     pub keys: u64,
     /// The datastore has only markers of other shards, so the keys are theirs.
     pub is_newcomer: bool,
-    /// The entries that the keys may contain although the marker is gone.
-    pub unmarked: Vector,
-    /// The number of those entries that count when a source is chosen.
-    pub unmarked_score: u64,
-    /// The keys have no marker, and the log does not know which entries they contain.
-    pub has_unknown_position: bool,
+    pub unmarked: Unmarked,
     /// The datastore has lost keys, and those that it still has are right. `keys` is 0, so that a rebuild deletes none of them.
     pub is_short: bool,
     pub since: Moment,
+}
+
+/// What the log knows of keys whose marker is gone. The default describes any other datastore.
+#[derive(Clone, Default)]
+pub struct Unmarked {
+    /// The entries that the keys may contain.
+    pub entries: Vector,
+    /// The number of those entries that count when a source is chosen.
+    pub score: u64,
+    pub doubt: Option<Doubt>,
+}
+
+/// Why `Unmarked::entries` may not be the position of the keys. Such keys become the source only with a loss report.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Doubt {
+    /// The datastore has started from a save without a marker, which may have any age.
+    MayBeBehind,
+    /// The log does not know all writes of the datastore, so a replay could execute any entry twice.
+    MayBeAhead,
 }
 
 /// A replica that stops takes no more messages, and applies its log. Its last batch writes only the marker.
@@ -243,7 +257,7 @@ impl Phase {
     /// If no replica is complete, any datastore with a position is preferred to this one. Its log has all its writes.
     pub fn rank_last(&mut self) {
         self.survey.marker.iter_mut().for_each(|marker| marker.is_whole = false);
-        self.survey.unmarked_score = 0;
+        self.survey.unmarked.score = 0;
     }
 
     /// The datastore has stopped being whole because it lacks most keys.
@@ -262,7 +276,7 @@ impl Phase {
             Stage::Whole => Content::Whole,
             Stage::Foreign => Content::Unknown,
             _ => Content::Partial {
-                entries: whole.map_or(self.survey.unmarked_score, |marker| {
+                entries: whole.map_or(unmarked.score, |marker| {
                     let mut reached = marker.reached();
                     // A source loses the dropped entries that it lacks, and later entries do not make up for those.
                     if !reached.includes(floor) && Rule::GapRank.holds() {
@@ -271,7 +285,7 @@ impl Phase {
                     reached.beyond(&Vector::default())
                 }),
                 // The keys of a newcomer belong to other shards, unless a flush has deleted only the marker of this one.
-                keys: if *is_newcomer && unmarked.is_empty() { 0 } else { *keys },
+                keys: if *is_newcomer && unmarked.entries.is_empty() { 0 } else { *keys },
             },
         }
     }
@@ -379,7 +393,8 @@ mod tests {
     #[test]
     fn a_datastore_that_loses_its_keys_after_its_marker_ranks_last() {
         let mut phase = Phase::new(false);
-        phase.set_survey(Survey { keys: 50, unmarked_score: 200, ..Survey::default() });
+        let unmarked = Unmarked { score: 200, ..Unmarked::default() };
+        phase.set_survey(Survey { keys: 50, unmarked, ..Survey::default() });
         assert_eq!(phase.content(&Vector::default()), Content::Partial { entries: 200, keys: 50 });
         phase.on_shortfall();
         assert_eq!(phase.content(&Vector::default()), Content::Partial { entries: 0, keys: 0 });

@@ -84,7 +84,7 @@ impl ReplicaState {
     /// Returns the entries of this log that the datastore had before the rebuild, perhaps from a log that is lost.
     pub fn entries_in_datastore(&self) -> Vector {
         let Survey { marker, unmarked, .. } = self.phase.survey();
-        let mut contained = marker.as_ref().map_or(unmarked, |marker| &marker.applied).clone();
+        let mut contained = marker.as_ref().map_or(&unmarked.entries, |marker| &marker.applied).clone();
         contained.meet(self.log.logged());
         if let Some(Marker { applied, executed: Some(last), .. }) = marker {
             let counts = |number: &u64| self.log.get(last.stream, *number).is_some_and(|one| last.includes(one));

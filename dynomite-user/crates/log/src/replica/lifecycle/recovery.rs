@@ -43,7 +43,7 @@ use crate::replica::execute::written_keys;
 use crate::replica::redis::limits;
 use crate::state::ReplicaState;
 use crate::state::identity::{Identity, OwnStream};
-use crate::state::phase::{Phase, Stage, Survey};
+use crate::state::phase::{Doubt, Phase, Stage, Survey, Unmarked};
 use crate::storage::archive::Archive;
 use crate::storage::delivery::Delivery;
 use crate::storage::log::Log;
@@ -288,28 +288,13 @@ impl Replica {
         // A replay onto keys that have only lost their marker would repeat writes. But without a flush, a datastore with only
         // the markers of other shards has restarted from a save from before this shard's keys arrived.
         let has_lost_marker = marker.is_none() && keys > 0 && (!is_newcomer || self.audit.flushes.has_suspects());
-        let mut unmarked = Vector::default();
+        let mut unmarked = Unmarked::default();
         if has_lost_marker {
-            unmarked = self.streams.known().clone();
+            unmarked = self.survey_unmarked(had_dropped, cx);
             // The keys still contain the uncommitted decisions, which their commit must not execute again.
             self.state.speculation.on_located(executed);
         }
-        let may_have_expired_early = cx.clocks.is_wrong() || cx.clocks.was_ahead(cx.wall_micros);
-        let has_kept_keys =
-            self.audit.flushes.has_suspects() && !self.audit.flushes.is_urgent() && !may_have_expired_early;
-        let unmarked_score = if unmarked.is_empty() || self.markers.may_be_ahead_of_log() {
-            // Without a marker, only a log that knows all writes of the datastore can avoid a replay of what it has.
-            0
-        } else if has_kept_keys {
-            // A flush has taken only the marker. That is better than a marker so old that no replay reaches it.
-            had_dropped.max(1)
-        } else {
-            1
-        };
         self.state.phase.set_survey(Survey {
-            unmarked_score,
-            // Without a flush, the datastore has started from a save that has no marker, and that may have any age.
-            has_unknown_position: has_lost_marker && (unmarked_score == 0 || self.audit.flushes.has_counted_none()),
             marker,
             last_keys,
             keys,
@@ -321,6 +306,21 @@ impl Replica {
         });
         self.streams.begin_catch_up(cx.now);
         replies.iter().map(|reply| reply.len()).sum()
+    }
+
+    /// The datastore has keys, and has lost its marker. `had_dropped` is its `Phase::count_dropped` from before that.
+    fn survey_unmarked(&self, had_dropped: u64, view: &View) -> Unmarked {
+        let (entries, flushes) = (self.streams.known().clone(), &self.audit.flushes);
+        if entries.is_empty() || self.markers.may_be_ahead_of_log() {
+            return Unmarked { entries, score: 0, doubt: Some(Doubt::MayBeAhead) };
+        }
+        let may_have_expired_early = view.clocks.is_wrong() || view.clocks.was_ahead(view.wall_micros);
+        let has_kept_keys = flushes.has_suspects() && !flushes.is_urgent() && !may_have_expired_early;
+        // A flush that has taken only the marker is better than a marker so old that no replay reaches it.
+        let score = if has_kept_keys { had_dropped.max(1) } else { 1 };
+        // Only a flush or an eviction takes the marker from a running datastore.
+        let is_from_save = flushes.has_counted_none() && !self.state.eviction.evicts_marker();
+        Unmarked { entries, score, doubt: is_from_save.then_some(Doubt::MayBeBehind) }
     }
 
     /// Sets the position from the marker. `last_keys` are those of `last_batch`.

@@ -20,7 +20,7 @@ use crate::model::version::Version;
 use crate::repair::queue::Exit;
 use crate::replica::Replica;
 use crate::replica::cache::expects_direct_flushes;
-use crate::state::phase::{SUPPLY_TIME, Stage};
+use crate::state::phase::{Doubt, SUPPLY_TIME, Stage};
 use crate::state::standing::{Standing, score};
 use crate::state::witnesses::unheard_neighbours;
 use crate::storage::record::Record;
@@ -224,9 +224,11 @@ impl Replica {
             let keys = self.state.phase.survey().keys;
             tracing::warn!("no replica is complete, so the others are rebuilt from the {keys} keys of this datastore");
             self.repair.losses.report_gap(&self.state, cx);
-            // Keys without a position may contain any entry, so a replay could execute it twice.
-            let skipped = self.state.phase.survey().has_unknown_position.then(|| self.state.log.logged().clone());
-            self.become_source(skipped.unwrap_or_default(), unheard, cx);
+            let skipped = match self.state.phase.survey().unmarked.doubt {
+                Some(Doubt::MayBeAhead) => self.state.log.logged().clone(),
+                Some(Doubt::MayBeBehind) | None => Vector::default(),
+            };
+            self.become_source(skipped, unheard, cx);
         }
     }
 
@@ -236,7 +238,7 @@ impl Replica {
         let survey = self.state.phase.survey();
         let (mut had, executed) = match &survey.marker {
             Some(marker) => (marker.applied.clone(), marker.executed),
-            None => (survey.unmarked.clone(), self.state.speculation.executed()),
+            None => (survey.unmarked.entries.clone(), self.state.speculation.executed()),
         };
         // A former leader's datastore also has its last decisions, which other logs would deliver again.
         if let Some(last) = executed {
