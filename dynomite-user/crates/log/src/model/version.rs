@@ -251,10 +251,12 @@ mod tests {
             }
         };
         assert_eq!(check_with_event(&LINKS, |_| {}, stop), [9, 9, 9, 7]);
-        // Node 0 has no link to the returning node, and hears of it only through the others.
+        // Node 0 has no link to the returning node, and hears of it only through node 2.
         let downgrade = |nodes: &mut [(Negotiation, Ring)]| {
             stop(nodes);
-            nodes[2].0.on_link(NodeId(3));
+            for at in [1, 2] {
+                nodes[at].0.on_link(NodeId(3));
+            }
         };
         assert_eq!(check_with_event(&LINKS, |_| {}, downgrade), [7; 4]);
     }
