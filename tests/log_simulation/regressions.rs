@@ -27,6 +27,10 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 720_006_003, &[], &[]),
     (STABLE + 720_001_571, &[], &[Branch::RecalledStamps]),
     (STABLE_FAULTS + WITH_MEMCACHED + 720_000_053, &[], &[Branch::LateFlushOfCache]),
+    // A rebuild becomes due while a slow datastore has not answered the image of a key that its clock then expires.
+    (STABLE + 2_210_001_256, &[], &[]),
+    // A leader restarts with an uncommitted decision in its files and its keys, and the marker is flushed.
+    (STABLE + 2_210_002_586, &[], &[]),
     // A member stops in the cluster's first second, and the logs then overflow.
     (STABLE + 2_110_002_433, &[], &[]),
     (STABLE + 1_610_000_173, &[], &[]),

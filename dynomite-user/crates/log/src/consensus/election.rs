@@ -436,6 +436,13 @@ impl Election {
         matched
     }
 
+    /// Returns the last uncommitted decision if this replica has made it. A leader executes a decision before it logs it.
+    pub fn last_own_proposal(&self) -> Option<Executed> {
+        let last = self.proposed.back()?;
+        let term = last.term().filter(|term| term.1 == self.origin())?;
+        Some(Executed { stream: last.origin, term, number: last.number })
+    }
+
     /// Returns true if no other replica can have a decision that this log lacks, or can repeat its calls as the leader.
     pub fn has_decided_alone(&self, decision: &Executed, view: &View) -> bool {
         // An earlier incarnation may have sent the decision before it lost its log.

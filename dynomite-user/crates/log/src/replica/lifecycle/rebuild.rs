@@ -136,7 +136,8 @@ impl Replica {
                 skipped.join(&copied);
             }
         }
-        if !self.state.applied.includes(&skipped) && self.session.is_busy() {
+        // The replies of an earlier batch would take keys out of the queue, although they may have become wrong since.
+        if self.session.is_busy() {
             return;
         }
         self.state.applied.join(&skipped);

@@ -292,7 +292,8 @@ impl Replica {
         if has_lost_marker {
             unmarked = self.survey_unmarked(had_dropped, cx);
             // The keys still contain the uncommitted decisions, which their commit must not execute again.
-            self.state.speculation.on_located(executed);
+            let own_proposal = self.state.election.last_own_proposal().filter(|_| is_first_answer);
+            self.state.speculation.on_located(executed.or(own_proposal));
         }
         self.state.phase.set_survey(Survey {
             marker,
