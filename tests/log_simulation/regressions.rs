@@ -31,6 +31,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 2_210_001_256, &[], &[]),
     // A leader restarts with an uncommitted decision in its files and its keys, and the marker is flushed.
     (STABLE + 2_210_002_586, &[], &[]),
+    // In the oldest version, a restarted node passes a quorum write on before it has heard the leader.
+    (STABLE + 2_210_009_611, &[], &[]),
     // A member stops in the cluster's first second, and the logs then overflow.
     (STABLE + 2_110_002_433, &[], &[]),
     (STABLE + 1_610_000_173, &[], &[]),

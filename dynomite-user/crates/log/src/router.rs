@@ -247,7 +247,10 @@ impl Router {
         let choice = match choice {
             Choice::Execute(_) | Choice::Final(..) | Choice::Home(_) if has_expired => Choice::Wait(Failure::Lagging),
             // In the version that needs this wait, a shared call is returned to its worker below.
-            Choice::Home(to) if !task.call.may_be_unshared() && self.acknowledged.may_be_overtaken(&after, to, cx) => {
+            Choice::Home(to)
+                if !task.call.may_be_unshared()
+                    && self.acknowledged.may_be_overtaken(task.call.level, &after, to, cx) =>
+            {
                 Choice::Wait(Failure::NoReplica)
             }
             Choice::Final(to, _) | Choice::Home(to)

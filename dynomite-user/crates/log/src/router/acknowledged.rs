@@ -41,7 +41,10 @@ impl Acknowledged {
 
     /// In the oldest version, a call for which `home` chooses the executor cannot name the entries that it follows. Returns
     /// true while a replica that `home` may choose lacks one of them.
-    pub fn may_be_overtaken(&self, after: &Vector, home: NodeId, view: &View) -> bool {
+    pub fn may_be_overtaken(&self, level: Level, after: &Vector, home: NodeId, view: &View) -> bool {
+        if view.version >= Version::HISTORIES || !Rule::After.holds() {
+            return false;
+        }
         let named = |origin| self.through.get(&home).map_or(0, |entries| entries.get(origin));
         let lacks = |id: NodeId| {
             view.peers.report(id, view.now).is_some_and(|report| {
@@ -50,6 +53,10 @@ impl Acknowledged {
                     && after.iter().any(|(origin, last)| last > named(origin).max(report.applied.get(origin)))
             })
         };
-        view.version < Version::HISTORIES && Rule::After.holds() && view.members.group().any(lacks)
+        // `home` may follow a leader of which this node has no report yet.
+        let leads = |id: NodeId| view.peers.report(id, view.now).is_some_and(|report| report.is_leader);
+        let is_leader_unheard = level != Level::One && !view.members.group().any(leads);
+        let has_unnamed = after.iter().any(|(origin, last)| last > named(origin));
+        view.members.group().any(lacks) || is_leader_unheard && has_unnamed
     }
 }
