@@ -164,6 +164,25 @@ fn no_loss_is_reported_while_one_datastore_has_the_writes() {
 }
 
 #[test]
+fn a_rebuild_starts_again_if_a_power_failure_leaves_files_from_before_it() {
+    let mut world = cluster(&[3], false);
+    assert_eq!(ask(&mut world, 0, 0, "SET old 1"), "+OK\r\n");
+    world.run(30_000);
+    // The sources give no keys for now.
+    for at in [0, 1] {
+        world.nodes[at].datastore_paused_until = world.now + 500;
+    }
+    world.empty_datastore(2);
+    world.run(100);
+    assert!(status(&world, 2).is_rebuilding && world.has_marker(2, |marker| !marker.is_whole));
+    world.kill(2, false);
+    world.lose_files(2, true);
+    world.start(2);
+    assert_eq!(keys(&mut world), ["old"]);
+    assert_eq!(values(&mut world, "old"), ["1"; 3]);
+}
+
+#[test]
 fn the_last_write_that_a_rebuild_after_an_overflow_drops_is_reported() {
     let mut world = cluster(&[3], true);
     isolate(&mut world, 2);

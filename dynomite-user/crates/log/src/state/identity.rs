@@ -110,6 +110,11 @@ impl Identity {
         self.has_written(marker) && marker.lineage.copies >= self.lineage.copies
     }
 
+    /// Returns true if a rebuild has written the marker after the last state that this log knows.
+    pub fn has_forgotten_rebuild(&self, marker: &Marker) -> bool {
+        !marker.is_whole && marker.lineage.copies > self.lineage.copies
+    }
+
     pub fn unlogged(&self) -> Option<&Unlogged> {
         self.unlogged.as_ref()
     }

@@ -9,6 +9,7 @@
 //! | the marker is from before a merge of shards | applies the entries of the log's ancestors first |
 //! | no files, and a sealed marker | continues from the marker |
 //! | the marker is missing, open, too old, or older than a copied key | rebuilds the datastore |
+//! | the marker is from a rebuild whose start the files have lost | rebuilds the datastore |
 //! | the marker has several decisions that the log has lost | rebuilds the datastore |
 //! | a damaged record, or a marker further ahead | rebuilds the datastore, and becomes a new incarnation |
 //! | no files, restored files, or files of another boot that were not closed | becomes a new incarnation |
@@ -340,6 +341,9 @@ impl Replica {
         } else if !self.state.log.logged().includes(&before) {
             self.require_full_resync(ResyncCause::UnloggedWrites, cx);
             self.renew_incarnation(cx);
+        } else if self.state.identity.has_forgotten_rebuild(found) {
+            // After a power failure, the files can still say that the datastore is whole.
+            self.require_full_resync(ResyncCause::UnfinishedRebuild, cx);
         } else if !before.includes(self.state.log.floor()) && !self.state.log.archive.reaches(&before) {
             self.require_full_resync(ResyncCause::OldSnapshot, cx);
         } else if found.author.is_some_and(|author| author.is_open) {
