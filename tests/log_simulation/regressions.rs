@@ -26,13 +26,15 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 1_010_007_499, &[], &[Branch::LateEffectAfterSkip]),
     (STABLE + 720_006_003, &[], &[]),
     (STABLE + 720_001_571, &[], &[Branch::RecalledStamps]),
-    (STABLE_FAULTS + WITH_MEMCACHED + 720_000_053, &[], &[Branch::LateFlushOfCache]),
+    (STABLE_FAULTS + WITH_MEMCACHED + 720_000_276, &[], &[Branch::LateFlushOfCache]),
     // A rebuild becomes due while a slow datastore has not answered the image of a key that its clock then expires.
     (STABLE + 2_210_001_256, &[], &[]),
     // A leader restarts with an uncommitted decision in its files and its keys, and the marker is flushed.
     (STABLE + 2_210_002_586, &[], &[]),
     // In the oldest version, a restarted node passes a quorum write on before it has heard the leader.
     (STABLE + 2_210_009_611, &[], &[]),
+    // The image of an unlogged write reaches a replica that has just started without its files.
+    (STABLE + 2_410_001_919, &[], &[]),
     // A member stops in the cluster's first second, and the logs then overflow.
     (STABLE + 2_110_002_433, &[], &[]),
     (STABLE + 1_610_000_173, &[], &[]),
@@ -179,7 +181,7 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE_FAULTS + WITH_DATABASES + FIRST_WITH_CHANGES + 720_000_400, &[], &[]),
     (STABLE + FIRST_WITH_CHANGES + 9, &[JoinEverywhere, DiskLost, Kill, Isolate, Start], &[Branch::UnknownHolder]),
     (STABLE + 1_610_000_003, &[], &[Branch::SilentSource]),
-    (STABLE + 23, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
+    (STABLE + 1, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
 ];
 
 #[track_caller]

@@ -155,6 +155,10 @@ impl Applier<'_> {
                     }
                 }
                 Kind::Flush => self.plan_flush(entry, &effect, &reached, flight, cx),
+                // The image may have a write that no entry has, which an image of the local value would undo.
+                Kind::Image if dropped == Dropped::Unknown && !self.state.has_forgotten_keys() => {
+                    flight.steps.push(Step::Raise(effect.key, mismatch(is_remote)));
+                }
                 Kind::Image | Kind::ElementImage if meets_dropped => {
                     flight.steps.push(Step::Raise(effect.key, Cause::Conflict));
                 }
