@@ -84,7 +84,7 @@ pub struct Survey {
     pub since: Moment,
 }
 
-/// What the log knows of keys whose marker is gone. The default describes any other datastore.
+/// The state of keys whose marker is gone, as far as the log knows it. The default describes any other datastore.
 #[derive(Clone, Default)]
 pub struct Unmarked {
     /// The entries that the keys may contain.
@@ -94,7 +94,7 @@ pub struct Unmarked {
     pub doubt: Option<Doubt>,
 }
 
-/// Why `Unmarked::entries` may not be the position of the keys. Such keys become the source only with a loss report.
+/// The reason why `Unmarked::entries` may not be the position. Such keys become the source only with a loss report.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Doubt {
     /// The datastore has started from a save without a marker, which may have any age.
