@@ -43,6 +43,25 @@ fn a_node_that_is_cut_off_takes_the_time_of_the_majority_when_its_clock_jumps() 
     }
 }
 
+#[test]
+fn a_process_without_files_writes_behind_the_stamps_of_its_predecessor() {
+    let mut world = cluster(&[1, 1, 1], true);
+    isolate(&mut world, 2);
+    (world.nodes[0].skew, world.nodes[2].skew) = (3000, 1500);
+    assert_eq!([ask(&mut world, 2, 2, "SET k concurrent"), ask(&mut world, 0, 0, "SET k first")], ["+OK\r\n"; 2]);
+    world.run(200);
+    world.nodes[1].is_stopping = true;
+    while world.nodes[1].writer.is_some() {
+        world.run(10);
+    }
+    isolate(&mut world, 1);
+    world.start(1);
+    assert_eq!(ask(&mut world, 1, 1, "SET k last"), "+OK\r\n");
+    world.cuts.clear();
+    keys(&mut world);
+    assert_eq!(values(&mut world, "k"), ["last"; 3]);
+}
+
 /// Of two replicas none knows whose clock is wrong, and neither does one that starts alone.
 #[test]
 fn stamps_from_a_clock_that_was_ahead_return_to_the_time_also_after_a_restart() {

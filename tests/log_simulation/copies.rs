@@ -3,6 +3,8 @@
 use dynomite_log::{NodeId, Writer};
 use dynomite_tests::resp::words;
 
+use crate::outages;
+use crate::shards::keys;
 use crate::world::World;
 
 /// Returns a cluster with one key, its leader, and a follower.
@@ -30,6 +32,21 @@ fn a_rebuild_waits_for_the_follower_and_spares_the_leader() {
         assert_eq!((world.leader(), world.nodes[leader].dumps), (Some(leader), 0), "seed {seed}");
         assert!(world.nodes[3 - leader - follower].dumps > 0);
     }
+}
+
+#[test]
+fn an_ordered_rebuild_is_refused_while_the_only_source_lacks_writes_of_the_datastore() {
+    let mut world = outages::start(&[1, 1], outages::SMALL_DISK);
+    outages::cut(&mut world, 1);
+    outages::overflow(&mut world, 0);
+    world.cuts.clear();
+    let has_begun = (0..30_000).any(|_| {
+        world.run(1);
+        writer(&mut world, 0).rebuild()
+    });
+    assert!(has_begun);
+    assert_eq!(outages::count_keys(&mut world, 1), outages::count_keys(&mut world, 0));
+    assert_eq!((keys(&mut world).len(), outages::lost(&world)), (100, 0));
 }
 
 #[test]

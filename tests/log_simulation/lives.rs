@@ -34,6 +34,23 @@ fn every_counter_of_a_rate_limiter_expires() {
 }
 
 #[test]
+fn an_increment_that_is_repeated_behind_a_removal_gets_no_deadline_that_a_deletion_has_ended() {
+    for (removals, has_deadline) in [("DEL k;HDEL k a", false), ("HDEL k a", true)] {
+        let mut world = cluster(&[1, 1], false);
+        ask(&mut world, 0, 0, "HSET k a 100;PEXPIRE k 600000");
+        isolate(&mut world, 0);
+        removals.split(';').for_each(|removal| _ = ask(&mut world, 1, 1, removal));
+        ask(&mut world, 0, 0, "HINCRBY k a 8");
+        world.cuts.clear();
+        keys(&mut world);
+        for at in [0, 1] {
+            assert_eq!(ask(&mut world, at, at, "HGET k a"), "$1\r\n8\r\n", "{removals}");
+            assert_eq!(ask(&mut world, at, at, "PTTL k") != ":-1\r\n", has_deadline, "{removals}");
+        }
+    }
+}
+
+#[test]
 fn a_late_update_stays_out_of_a_next_life_that_has_a_deadline() {
     let mut world = cluster(&[1, 1], false);
     isolate(&mut world, 0);

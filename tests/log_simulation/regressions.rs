@@ -30,11 +30,17 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     // A rebuild becomes due while a slow datastore has not answered the image of a key that its clock then expires.
     (STABLE + 2_210_001_256, &[], &[]),
     // A leader restarts with an uncommitted decision in its files and its keys, and the marker is flushed.
-    (STABLE + 2_210_002_586, &[], &[]),
+    (STABLE + 2_210_002_586, &[], &[Branch::OwnProposalWithoutMarker]),
     // In the oldest version, a restarted node passes a quorum write on before it has heard the leader.
-    (STABLE + 2_210_009_611, &[], &[]),
+    (STABLE + 2_210_009_611, &[], &[Branch::UnheardLeader]),
     // The image of an unlogged write reaches a replica that has just started without its files.
-    (STABLE + 2_410_001_919, &[], &[]),
+    (STABLE + 2_410_001_919, &[], &[Branch::ImageMeetsUnknown]),
+    // All markers are flushed while one clock is ahead, and that replica has the most entries.
+    (STABLE + 2_510_007_307, &[], &[]),
+    // A rebuild gets an extension of a key again, which no other replica can confirm.
+    (STABLE + 2_210_007_636, &[], &[]),
+    (STABLE + 1_810_005_688, &[], &[]),
+    (STABLE + 1_910_006_910, &[], &[]),
     // A member stops in the cluster's first second, and the logs then overflow.
     (STABLE + 2_110_002_433, &[], &[]),
     (STABLE + 1_610_000_173, &[], &[]),

@@ -58,7 +58,7 @@ pub enum Command {
     Link(Stream),
     /// Copy these keys from that replica.
     Copy(NodeId, Vec<Key>, Sender<()>),
-    /// Rebuild the datastore. The answer is false if no complete replica is reachable.
+    /// Rebuild the datastore. The answer is false if no reachable replica can be the source.
     Rebuild(Sender<bool>),
     /// Keep this node's keys, and replace those of diverged replicas. The answer is false if there are none.
     Resolve(Sender<bool>),

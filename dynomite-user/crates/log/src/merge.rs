@@ -397,10 +397,11 @@ impl History {
             merged.need = Some(Need::Elements);
         } else if effect.elements().any(is_read_later) {
             let overwritten: HashSet<&[u8]> = effect.elements().collect();
-            for (_, later) in updates.later_readers(stamp, &overwritten).filter(|(_, later)| class_of(later) == class) {
+            for (at, later) in updates.later_readers(stamp, &overwritten).filter(|(_, later)| class_of(later) == class)
+            {
                 let Some(later) = later.keeping(|name| overwritten.contains(name)) else { continue };
                 // A removal may have emptied the key, which then gets its deadline back with the repeated update.
-                let ending = ending.or_else(|| self.lives.ending_of(entry, &later));
+                let ending = ending.or_else(|| self.lives.ending_of_repeated(entry, &effect, at, &later));
                 merged.effects.push((later, ending));
             }
         }

@@ -255,13 +255,9 @@ impl Writer {
         self.replicas().filter(|(_, cx)| cx.members.is_owner(cx.id) || !cx.members.is_replica(cx.id))
     }
 
-    /// Replaces all keys by those of other replicas. Returns false if a shard has no complete one that is reachable.
-    ///
-    /// A replica with foreign keys needs none: the others wait for it before they choose a source.
+    /// Replaces all keys by those of other replicas. Returns false if a shard has no source for that.
     pub fn rebuild(&mut self) -> bool {
-        let can_rebuild =
-            |(replica, cx): (&Replica, &Context)| cx.sources().next().is_some() || replica.phase().is_foreign();
-        let has_sources = self.cx.is_open && self.read_replicas().all(can_rebuild);
+        let has_sources = self.cx.is_open && self.read_replicas().all(|(replica, cx)| replica.may_be_rebuilt(cx));
         self.each(|Shard { replica, cx, .. }| {
             let is_meant = has_sources && cx.members.is_owner(cx.id);
             replica.iter_mut().filter(|_| is_meant).for_each(|replica| replica.order_rebuild(cx));

@@ -438,9 +438,7 @@ impl Election {
 
     /// Returns the last uncommitted decision if this replica has made it. A leader executes a decision before it logs it.
     pub fn last_own_proposal(&self) -> Option<Executed> {
-        let last = self.proposed.back()?;
-        let term = last.term().filter(|term| term.1 == self.origin())?;
-        Some(Executed { stream: last.origin, term, number: last.number })
+        Executed::of(self.proposed.back()?).filter(|last| last.term.1 == self.origin())
     }
 
     /// Returns true if no other replica can have a decision that this log lacks, or can repeat its calls as the leader.

@@ -69,6 +69,12 @@ impl Change {
     fn is_unseen_by(&self, entry: &Entry) -> bool {
         self.origin != entry.origin && entry.seen.get(self.origin) < self.number
     }
+
+    /// Returns true if a later entry changes the deadline of an update's key itself.
+    fn is_replaced_by(&self, entry: &Entry, update: &Effect) -> bool {
+        let replaces = |own: Effect| own.changes_deadline() && (own.key == update.key || own.head.kind == Kind::Flush);
+        self.stamp < entry.stamp() && entry.effects().any(replaces)
+    }
 }
 
 /// The lives of one key, as far as its applied effects show them.
@@ -209,7 +215,6 @@ impl Lives {
 
     /// These lives must have every applied effect that is concurrent with the update, or with `unseen_entry`.
     pub fn ending_of(&self, entry: &Entry, update: &Effect) -> Option<Ending> {
-        let replaces = |own: Effect| own.changes_deadline() && (own.key == update.key || own.head.kind == Kind::Flush);
         match self.unseen(entry) {
             _ if !update.may_create() => None,
             None => found(update).map(Ending::Inherited),
@@ -217,11 +222,19 @@ impl Lives {
             Some(Change { stamp, deadline: Some(deadline), .. }) if stamp > entry.stamp() => {
                 Rule::Life.holds().then_some(Ending::Inherited(deadline))
             }
-            Some(last) if last.stamp < entry.stamp() && entry.effects().any(replaces) => {
-                found(update).map(Ending::Inherited)
-            }
+            Some(last) if last.is_replaced_by(entry, update) => found(update).map(Ending::Inherited),
             Some(last) => Ending::after_change(update, entry.stamp(), last.deadline),
         }
+    }
+
+    /// Returns the ending of a later update, which is repeated because `removal` may have emptied the key.
+    pub fn ending_of_repeated(&self, entry: &Entry, removal: &Effect, at: Stamp, update: &Effect) -> Option<Ending> {
+        // The removal has found the last deadline. The update may have missed its change, such as a deletion of the key.
+        let is_known = self.unseen(entry).is_none_or(|last| last.is_replaced_by(entry, removal));
+        if is_known && removal.head.probe != UNPROBED {
+            return Ending::after_change(update, at, found(removal));
+        }
+        self.ending_of(entry, update)
     }
 
     /// Returns true if the key was created again after a deadline that concerns this entry. A stamp may be ahead of the time,

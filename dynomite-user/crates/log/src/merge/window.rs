@@ -8,7 +8,7 @@ use dynomite_protocol::Database;
 use smallvec::SmallVec;
 
 use super::reduced::{FromFiles, Reduced, Summary};
-use super::{History, Merged};
+use super::{History, Merged, collection_of};
 use crate::model::effect::{Effect, FUNCTIONS, Kind};
 use crate::model::entry::Entry;
 use crate::model::position::{Origin, Stamp, Vector};
@@ -189,7 +189,9 @@ impl Window {
     /// Returns the entry that has last set the deadline of an update's key, if the update has not seen it. The window must cover
     /// that entry, too, since a later change that the update has seen may have replaced the deadline.
     pub fn unseen_deadline(&self, entry: &Entry, update: &Effect) -> Option<(Origin, u64)> {
-        self.history(&update.key).filter(|_| update.may_create())?.lives.unseen_entry(entry)
+        // Behind the removal of an element, the merge may repeat updates that create the key.
+        let may_create = update.may_create() || collection_of(update).is_some();
+        self.history(&update.key).filter(|_| may_create)?.lives.unseen_entry(entry)
     }
 
     /// Returns true if an applied effect that this entry has not seen may have written the key of an effect.

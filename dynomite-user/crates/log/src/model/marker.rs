@@ -23,6 +23,9 @@ pub struct Marker {
     /// It follows the other fields, where the first release with the log ignores it.
     #[serde(skip)]
     pub author: Option<Author>,
+    /// The greatest stamp of a replica that has stopped in order. It follows the author, where release 0.3.0 ignores it.
+    #[serde(skip)]
+    pub last_stamp: Option<u64>,
 }
 
 /// The facts with which a datastore's last writes can be kept after the loss of their log.
@@ -77,6 +80,11 @@ pub struct Executed {
 }
 
 impl Executed {
+    /// Returns `None` for an entry that is no decision.
+    pub fn of(entry: &Entry) -> Option<Executed> {
+        Some(Executed { stream: entry.origin, term: entry.term()?, number: entry.number })
+    }
+
     pub fn includes(self, entry: &Entry) -> bool {
         entry.origin == self.stream && entry.term() == Some(self.term) && entry.number <= self.number
     }
@@ -121,13 +129,17 @@ impl Marker {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(160);
         write_value(&(VERSION, self), &mut bytes);
-        self.author.iter().for_each(|author| write_value(author, &mut bytes));
+        if let Some(author) = &self.author {
+            write_value(author, &mut bytes);
+            self.last_stamp.iter().for_each(|stamp| write_value(stamp, &mut bytes));
+        }
         bytes
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Marker> {
         let (marker, rest) = postcard::take_from_bytes(bytes.strip_prefix(&[VERSION])?).ok()?;
-        Some(Marker { author: postcard::from_bytes(rest).ok(), ..marker })
+        let Ok((author, rest)) = postcard::take_from_bytes(rest) else { return Some(marker) };
+        Some(Marker { author: Some(author), last_stamp: postcard::from_bytes(rest).ok(), ..marker })
     }
 
     /// Returns the vector with the decisions that were executed before their commit.

@@ -129,7 +129,8 @@ impl Applier<'_> {
         let dropped = self.begin_entry(entry, cx);
         let is_remote = is_remote(entry, cx);
         self.replay.on_entry(entry);
-        if !self.streams.is_new(entry) {
+        // A rebuild gets its keys from a complete replica, which reports its own losses.
+        if !self.streams.is_new(entry) && self.state.phase.is_whole() {
             self.repair.losses.on_replayed(entry);
         }
         for effect in entry.effects().with_sources() {
@@ -155,12 +156,9 @@ impl Applier<'_> {
                     }
                 }
                 Kind::Flush => self.plan_flush(entry, &effect, &reached, flight, cx),
-                // The image may have a write that no entry has, which an image of the local value would undo.
-                Kind::Image if dropped == Dropped::Unknown && !self.state.has_forgotten_keys() => {
-                    flight.steps.push(Step::Raise(effect.key, mismatch(is_remote)));
-                }
                 Kind::Image | Kind::ElementImage if meets_dropped => {
-                    flight.steps.push(Step::Raise(effect.key, Cause::Conflict));
+                    let cause = self.cause_for_unmerged_image(&effect, dropped, is_remote);
+                    flight.steps.push(Step::Raise(effect.key, cause));
                 }
                 Kind::ElementImage => elements.push(effect),
                 Kind::Image => {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::coverage::Branch;
 use crate::base::rules::Rule;
 use crate::model::call::Level;
 use crate::model::position::{NodeId, Vector};
@@ -54,9 +55,9 @@ impl Acknowledged {
             })
         };
         // `home` may follow a leader of which this node has no report yet.
-        let leads = |id: NodeId| view.peers.report(id, view.now).is_some_and(|report| report.is_leader);
-        let is_leader_unheard = level != Level::One && !view.members.group().any(leads);
+        let is_leader_unheard = level != Level::One && view.reported_leader().is_none();
         let has_unnamed = after.iter().any(|(origin, last)| last > named(origin));
+        Branch::UnheardLeader.record_if(|| is_leader_unheard && has_unnamed);
         view.members.group().any(lacks) || is_leader_unheard && has_unnamed
     }
 }

@@ -102,14 +102,14 @@ pub fn explain(failure: Failure, view: &View) -> Failure {
     let present = view.members.group().filter(is_present);
     let stopping = |id| fault_of(id).filter(|fault| fault.stops_replica());
     let of_all = present.clone().map(stopping).min().flatten();
-    let of_leader = present.clone().find(|id| view.peers.report(*id, view.now).is_some_and(|one| one.is_leader));
+    let of_leader = view.reported_leader().and_then(stopping);
     // Only a replica without its files has no vote.
     let voters = present.clone().filter(|id| fault_of(*id) != Some(Fault::DiskFailed)).count();
     let lacks_disks = voters < present.count() && 2 * voters <= view.members.group().count();
     let of_disks = (lacks_disks || view.fault == Some(Fault::DiskFailed)).then_some(Fault::DiskFailed);
     match failure {
         Failure::NoReplica | Failure::Lagging => of_all.or(of_disks).map_or(failure, not_executed),
-        Failure::NoLeader => of_all.or(of_disks).or(of_leader.and_then(stopping)).map_or(failure, not_executed),
+        Failure::NoLeader => of_all.or(of_disks).or(of_leader).map_or(failure, not_executed),
         Failure::Unconfirmed | Failure::PeerLost | Failure::DatastoreLost => {
             of_disks.or(of_all).map_or(failure, |fault| uncertain(fault, failure))
         }

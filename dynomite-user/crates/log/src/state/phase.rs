@@ -81,6 +81,8 @@ pub struct Survey {
     pub unmarked: Unmarked,
     /// The datastore has lost keys, and those that it still has are right. `keys` is 0, so that a rebuild deletes none of them.
     pub is_short: bool,
+    /// A wrong clock may have expired keys that the other datastores still have.
+    pub may_have_expired_early: bool,
     pub since: Moment,
 }
 
@@ -268,7 +270,7 @@ impl Phase {
 
     /// Returns what the other replicas are told about a datastore that has answered. `floor` is that of its log.
     pub fn content(&self, floor: &Vector) -> Content {
-        let Survey { marker, keys, is_newcomer, unmarked, .. } = &self.survey;
+        let Survey { marker, keys, is_newcomer, unmarked, may_have_expired_early, .. } = &self.survey;
         // The marker of a flushed datastore still names all entries.
         let is_flushed = |marker: &Marker| marker.author.is_some_and(|author| author.flushes.is_suspect);
         let whole = marker.as_ref().filter(|marker| marker.is_whole && !is_flushed(marker));
@@ -279,7 +281,8 @@ impl Phase {
                 entries: whole.map_or(unmarked.score, |marker| {
                     let mut reached = marker.reached();
                     // A source loses the dropped entries that it lacks, and later entries do not make up for those.
-                    if !reached.includes(floor) && Rule::GapRank.holds() {
+                    // They do not make up for keys that have expired too early either.
+                    if !reached.includes(floor) && Rule::GapRank.holds() || *may_have_expired_early {
                         reached.meet(floor);
                     }
                     reached.beyond(&Vector::default())

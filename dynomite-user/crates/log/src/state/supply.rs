@@ -90,8 +90,7 @@ impl ReplicaState {
             _ if id == view.id => self.phase.is_whole() && self.applied.includes(entries),
             report => report.is_some_and(|one| {
                 one.content == Content::Whole
-                    && !one.history.has_stale_keys
-                    && one.applied.includes(entries)
+                    && one.has_writes_of(entries)
                     && one.logged.includes(self.log.reduced.extent().map_or(self.log.floor(), |own| &own.keys_from))
             }),
         };

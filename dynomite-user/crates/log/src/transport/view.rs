@@ -165,6 +165,11 @@ impl View {
         others.filter_map(|member| Some((member, self.peers.report(member.id, self.now)?)))
     }
 
+    /// Returns another replica of this datacenter that is reachable, and reports that it leads.
+    pub fn reported_leader(&self) -> Option<NodeId> {
+        self.members.group().find(|id| self.peers.report(*id, self.now).is_some_and(|report| report.is_leader))
+    }
+
     /// Returns true if this node and the reachable replicas are more than half of the shard's replicas.
     pub fn reaches_majority(&self) -> bool {
         2 * (self.reachable().count() + 1) > self.members.replicas().count()

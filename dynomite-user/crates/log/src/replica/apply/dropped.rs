@@ -180,6 +180,16 @@ impl Applier<'_> {
         }
     }
 
+    /// Returns why a key needs a repair after an image that is concurrent with dropped writes, and so is left out.
+    pub fn cause_for_unmerged_image(&self, image: &Effect, dropped: Dropped, is_remote: bool) -> Cause {
+        // The image of a key may have a write that no entry has, which an image of the local value would undo. The image of
+        // an element only settles the order of logged writes.
+        let needs_copy =
+            image.head.kind == Kind::Image && dropped == Dropped::Unknown && !self.state.has_forgotten_keys();
+        Branch::ImageMeetsUnknown.record_if(|| needs_copy);
+        if needs_copy { mismatch(is_remote) } else { Cause::Conflict }
+    }
+
     fn mark_with_stamp(&mut self, key: &[u8], entry: &Entry, ends_with: u64, cx: &mut Context) {
         if !self.state.phase.is_whole() {
             self.repair.queue.suspect(key, Cause::WrongValue, cx);

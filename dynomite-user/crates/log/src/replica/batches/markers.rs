@@ -198,7 +198,8 @@ impl Replica {
             !is_sealed || is_whole && self.repair.queue.is_empty(),
             "a sealed marker says all about its datastore"
         );
-        Marker { lineage, is_whole, is_sealed, applied, executed, author: Some(author) }
+        let last_stamp = (self.state.phase.stop() == Stop::Sealed).then(|| cx.stamps.last());
+        Marker { lineage, is_whole, is_sealed, applied, executed, author: Some(author), last_stamp }
     }
 
     pub fn plan_marker(&mut self, flight: &mut Flight, cx: &mut Context) {

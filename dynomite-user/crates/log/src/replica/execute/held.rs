@@ -75,8 +75,7 @@ impl HeldReplies {
 
     /// Holds the reply to a job whose entry the datastore has not executed.
     pub fn hold_until_applied(&mut self, job: &Job, entry: &Entry, frames: Bytes) {
-        let decision =
-            entry.term().map(|term| (Executed { stream: entry.origin, term, number: entry.number }, Fate::Open));
+        let decision = Executed::of(entry).zip(Some(Fate::Open));
         let replies = Replies::of(frames);
         self.0.push_back(Held {
             decision,

@@ -13,6 +13,7 @@ use crate::model::clocks::has_expired_live_keys;
 use crate::model::effect::{Effect, FUNCTIONS};
 use crate::model::entry::Entry;
 use crate::model::marker::Marker;
+use crate::model::members::Member;
 use crate::model::position::{NodeId, Vector};
 use crate::repair::key::Cause;
 use crate::repair::listing::Scanned;
@@ -46,6 +47,21 @@ impl Replica {
         }
     }
 
+    /// Returns the sources that need none of this datastore's keys. A replica that returns from a long outage must first copy
+    /// the keys that it has missed, and only a complete one gives them.
+    fn current_sources<'a>(&'a self, view: &'a View) -> impl Iterator<Item = (&'a Member, &'a ReplicaReport)> {
+        view.sources().filter(|(_, report)| report.has_writes_of(self.state.log.floor()))
+    }
+
+    /// Returns true if an operator may give up the keys of this datastore.
+    pub fn may_be_rebuilt(&self, view: &View) -> bool {
+        if self.state.phase.is_whole() {
+            return self.current_sources(view).next().is_some();
+        }
+        // The other replicas wait for one with foreign keys before they choose a source.
+        view.sources().next().is_some() || self.state.phase.is_foreign()
+    }
+
     /// A datastore whose clock was ahead gets its keys from another replica. If none has any, they are lost.
     pub fn mend_early_expiry(&mut self, cx: &mut Context) {
         if !cx.clocks.was_ahead(cx.wall_micros) || !self.state.phase.is_whole() {
@@ -58,13 +74,7 @@ impl Replica {
                 was_ahead(one) && cx.clocks.is_right(id) || matches!(one.content, Content::Partial { .. })
             })
         };
-        // A replica that returns from a long outage must first copy the keys that it has missed, and only a complete one gives them.
-        let is_current =
-            |report: &ReplicaReport| report.applied.includes(self.state.log.floor()) && !report.history.has_stale_keys;
-        if cx
-            .sources()
-            .any(|(member, report)| cx.clocks.is_right(member.id) && !was_ahead(report) && is_current(report))
-        {
+        if self.current_sources(cx).any(|(member, report)| cx.clocks.is_right(member.id) && !was_ahead(report)) {
             self.require_full_resync(ResyncCause::ClockWasAhead, cx);
         } else if cx.clocks.was_wrongly_ahead(cx.wall_micros) && cx.others().all(|member| needs_keys(member.id)) {
             self.repair.losses.report_loss(

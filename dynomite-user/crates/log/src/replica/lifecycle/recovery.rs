@@ -24,6 +24,7 @@ use dynomite_protocol::Database;
 use dynomite_protocol::resp::encode;
 use dynomite_ring::TokenSet;
 
+use crate::base::coverage::Branch;
 use crate::base::rules::Rule;
 use crate::consensus::election::Election;
 use crate::context::Context;
@@ -169,6 +170,8 @@ impl Replica {
     /// Lets a new log go on from the marker of a replica that has stopped in order.
     pub fn continue_from(&mut self, sealed: &Marker, cx: &mut Context) {
         self.state.identity.continue_from(sealed);
+        // The next entry follows all that the datastore has, and their stamps may be ahead of this node's clock.
+        cx.see(sealed.last_stamp.unwrap_or(0));
         self.skip_to(&sealed.applied, cx);
         self.state.phase.enter(Stage::Whole);
         self.state.applied = sealed.applied.clone();
@@ -289,11 +292,13 @@ impl Replica {
         // A replay onto keys that have only lost their marker would repeat writes. But without a flush, a datastore with only
         // the markers of other shards has restarted from a save from before this shard's keys arrived.
         let has_lost_marker = marker.is_none() && keys > 0 && (!is_newcomer || self.audit.flushes.has_suspects());
+        let may_have_expired_early = cx.clocks.is_wrong() || cx.clocks.was_ahead(cx.wall_micros);
         let mut unmarked = Unmarked::default();
         if has_lost_marker {
-            unmarked = self.survey_unmarked(had_dropped, cx);
+            unmarked = self.survey_unmarked(had_dropped, may_have_expired_early);
             // The keys still contain the uncommitted decisions, which their commit must not execute again.
             let own_proposal = self.state.election.last_own_proposal().filter(|_| is_first_answer);
+            Branch::OwnProposalWithoutMarker.record_if(|| executed.is_none() && own_proposal.is_some());
             self.state.speculation.on_located(executed.or(own_proposal));
         }
         self.state.phase.set_survey(Survey {
@@ -304,6 +309,7 @@ impl Replica {
             unmarked,
             checked,
             is_short: false,
+            may_have_expired_early,
             since: cx.now,
         });
         self.streams.begin_catch_up(cx.now);
@@ -311,12 +317,11 @@ impl Replica {
     }
 
     /// The datastore has keys, and has lost its marker. `had_dropped` is its `Phase::count_dropped` from before that.
-    fn survey_unmarked(&self, had_dropped: u64, view: &View) -> Unmarked {
+    fn survey_unmarked(&self, had_dropped: u64, may_have_expired_early: bool) -> Unmarked {
         let (entries, flushes) = (self.streams.known().clone(), &self.audit.flushes);
         if entries.is_empty() || self.markers.may_be_ahead_of_log() {
             return Unmarked { entries, score: 0, doubt: Some(Doubt::MayBeAhead) };
         }
-        let may_have_expired_early = view.clocks.is_wrong() || view.clocks.was_ahead(view.wall_micros);
         let has_kept_keys = flushes.has_suspects() && !flushes.is_urgent() && !may_have_expired_early;
         // A flush that has taken only the marker is better than a marker so old that no replay reaches it.
         let score = if has_kept_keys { had_dropped.max(1) } else { 1 };
@@ -343,6 +348,7 @@ impl Replica {
             self.renew_incarnation(cx);
         } else if self.state.identity.has_forgotten_rebuild(found) {
             // After a power failure, the files can still say that the datastore is whole.
+            Branch::ForgottenRebuild.record_if(|| self.state.phase.is_whole());
             self.require_full_resync(ResyncCause::UnfinishedRebuild, cx);
         } else if !before.includes(self.state.log.floor()) && !self.state.log.archive.reaches(&before) {
             self.require_full_resync(ResyncCause::OldSnapshot, cx);

@@ -72,6 +72,11 @@ impl ReplicaReport {
         Span { floor: &self.floor, logged: &self.logged, offer, is_whole }
     }
 
+    /// Returns true if the datastore has the writes of these entries, and waits for no key that it has skipped.
+    pub fn has_writes_of(&self, entries: &Vector) -> bool {
+        self.applied.includes(entries) && !self.history.has_stale_keys
+    }
+
     /// Returns true if this replica has made the entries of that stream at `dc_one`.
     pub fn writes_to(&self, stream: Origin) -> bool {
         stream == self.origin || stream == self.history.stream
