@@ -41,6 +41,9 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 2_210_007_636, &[], &[]),
     (STABLE + 1_810_005_688, &[], &[]),
     (STABLE + 1_910_006_910, &[], &[]),
+    (STABLE + 2_610_008_926, &[], &[Branch::VoidInImage]),
+    // An increment is repeated behind a removal, and has missed an extension.
+    (STABLE + 2_610_006_952, &[], &[]),
     // A member stops in the cluster's first second, and the logs then overflow.
     (STABLE + 2_110_002_433, &[], &[]),
     (STABLE + 1_610_000_173, &[], &[]),

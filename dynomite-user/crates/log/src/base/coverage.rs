@@ -49,8 +49,8 @@ pub enum Branch {
     OwnProposalWithoutMarker,
     /// An image is concurrent with entries of which the log knows nothing.
     ImageMeetsUnknown,
-    /// The marker is from a rebuild whose start the files have lost.
-    ForgottenRebuild,
+    /// The reply to a request for keys has waited for a decision, which is rolled back.
+    VoidInImage,
 }
 
 /// The rare events at the writers of one thread.

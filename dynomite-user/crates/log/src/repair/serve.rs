@@ -74,6 +74,13 @@ impl Server {
         self.0.push_back(Waiting { peer, message, since: view.now, given_bytes: 0 });
     }
 
+    /// These values must not be sent, so their keys are read again. The peer would otherwise wait for its timeout.
+    pub fn read_again(&mut self, peer: NodeId, id: u64, images: Vec<Image>, now: Moment) {
+        let keys = images.into_iter().map(|image| image.key).collect();
+        let message = Message::Want { id, keys, after: Vector::default() };
+        self.0.push_front(Waiting { peer, message, since: now, given_bytes: 0 });
+    }
+
     fn expire(&mut self, view: &View) {
         self.0.retain(|waiting| is_awaited(waiting.since, view));
     }
@@ -150,13 +157,13 @@ impl Repair {
 
     /// Returns `None` if the request must wait for the end of an audit.
     pub fn read_values(
-        &mut self,
+        &self,
         served: ServedValues,
         absence: Absence,
         replies: &mut Frames<'_>,
         view: &View,
-    ) -> Option<Vec<Image>> {
-        let ServedValues { peer, id, keys, is_untouched } = served;
+    ) -> Vec<Image> {
+        let ServedValues { keys, is_untouched, .. } = served;
         if is_untouched {
             replies.next();
         }
@@ -164,12 +171,7 @@ impl Repair {
         if is_untouched {
             replies.next();
         }
-        if absence == Absence::MaybeFlushed {
-            let message = Message::Want { id, keys, after: Vector::default() };
-            self.server.0.push_front(Waiting { peer, message, since: view.now, given_bytes: 0 });
-            return None;
-        }
-        Some(images)
+        images
     }
 
     fn image_of(&self, key: &Bytes, value: Option<Dump<'_>>, absence: Absence, view: &View) -> Image {

@@ -40,7 +40,7 @@ impl Replica {
         let is_clean = self.is_clean();
         self.state.election.acknowledge(is_clean, cx);
         if !self.held.is_empty() {
-            self.held.release_held(&self.state, cx);
+            self.held.release_held(&self.state, &mut self.repair.server, cx);
         }
         invariant!(
             self.state.log.logged().includes(&self.state.applied),

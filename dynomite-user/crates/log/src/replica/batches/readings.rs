@@ -87,10 +87,14 @@ impl Replica {
     pub fn complete_reading(&mut self, reading: Reading, flight: &Flight, replies: &mut Frames<'_>, cx: &mut Context) {
         match reading {
             Reading::Served(Served::Values(served @ ServedValues { peer, id, .. })) => {
-                let Some(images) = self.repair.read_values(served, self.absence(cx), replies, cx) else { return };
-                // The values may have a write that was rolled back during the batch.
-                if !self.state.phase.is_whole() || flight.is_overtaken {
+                let absence = self.absence(cx);
+                let images = self.repair.read_values(served, absence, replies, cx);
+                if !self.state.phase.is_whole() {
                     return;
+                }
+                // A missing key may be a lost one, or the values may have a write that was rolled back during the batch.
+                if absence == Absence::MaybeFlushed || flight.is_overtaken {
+                    return self.repair.server.read_again(peer, id, images, cx.now);
                 }
                 let end = self.repair.server.on_given(peer, id, &images).then(Vec::new);
                 for images in [images].into_iter().chain(end) {

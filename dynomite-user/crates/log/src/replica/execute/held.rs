@@ -6,6 +6,7 @@ use bytes::Bytes;
 use dynomite_base::Moment;
 
 use super::job::Job;
+use crate::base::coverage::Branch;
 use crate::base::rules::{Rule, invariant};
 use crate::consensus::election::Demand;
 use crate::context::{Context, Event};
@@ -16,6 +17,7 @@ use crate::model::entry::{Entry, Term};
 use crate::model::marker::Executed;
 use crate::model::position::{NodeId, Vector};
 use crate::repair::queue::Queue;
+use crate::repair::serve::Server;
 use crate::replica::Replica;
 use crate::replica::batches::flight::Flight;
 use crate::state::ReplicaState;
@@ -107,9 +109,8 @@ impl HeldReplies {
             taken.meet(state.log.logged());
             open = None;
         }
-        let message = message.with_stamps(cx.version);
         match open {
-            None => cx.send(to, message),
+            None => cx.send(to, message.with_stamps(cx.version)),
             decision => {
                 let release = Release::Message(to, message);
                 self.0.push_back(Held {
@@ -125,7 +126,7 @@ impl HeldReplies {
         }
     }
 
-    pub fn release_held(&mut self, state: &ReplicaState, cx: &mut Context) {
+    pub fn release_held(&mut self, state: &ReplicaState, server: &mut Server, cx: &mut Context) {
         for _ in 0..self.0.len() {
             let Some(mut held) = self.0.pop_front() else { break };
             held.decision
@@ -156,7 +157,11 @@ impl HeldReplies {
                     invariant!(state.log.logged().includes(&applied), "a reply contains only committed entries");
                     cx.events.push_back(Event::Done(task, Ok(replies), applied));
                 }
-                (Fate::Committed, Release::Message(to, message)) => cx.send(to, message),
+                (Fate::Committed, Release::Message(to, message)) => cx.send(to, message.with_stamps(cx.version)),
+                (Fate::Void, Release::Message(to, Message::Images { id, images, .. })) => {
+                    Branch::VoidInImage.record_if(|| true);
+                    server.read_again(to, id, images, cx.now);
+                }
                 (Fate::Void, Release::Answer(task, ..) | Release::Applied(task, ..)) => {
                     cx.events.push_back(Event::Voided(task));
                 }

@@ -348,7 +348,6 @@ impl Replica {
             self.renew_incarnation(cx);
         } else if self.state.identity.has_forgotten_rebuild(found) {
             // After a power failure, the files can still say that the datastore is whole.
-            Branch::ForgottenRebuild.record_if(|| self.state.phase.is_whole());
             self.require_full_resync(ResyncCause::UnfinishedRebuild, cx);
         } else if !before.includes(self.state.log.floor()) && !self.state.log.archive.reaches(&before) {
             self.require_full_resync(ResyncCause::OldSnapshot, cx);
