@@ -41,6 +41,7 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 2_210_007_636, &[], &[]),
     (STABLE + 1_810_005_688, &[], &[]),
     (STABLE + 1_910_006_910, &[], &[]),
+    (STABLE + 2_710_001_782, &[], &[Branch::TermBeyondVotes]),
     (STABLE + 2_610_008_926, &[], &[Branch::VoidInImage]),
     // An increment is repeated behind a removal, and has missed an extension.
     (STABLE + 2_610_006_952, &[], &[]),

@@ -51,6 +51,8 @@ pub enum Branch {
     ImageMeetsUnknown,
     /// The reply to a request for keys has waited for a decision, which is rolled back.
     VoidInImage,
+    /// The log of a candidate has a decision of a term in which no replica remembers a vote.
+    TermBeyondVotes,
 }
 
 /// The rare events at the writers of one thread.

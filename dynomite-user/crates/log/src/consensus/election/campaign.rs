@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Election, Role};
+use crate::base::coverage::Branch;
 use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::model::entry::{Base, Term, Voter};
@@ -60,7 +61,11 @@ impl Election {
     }
 
     fn campaign(&mut self, is_pre_vote: bool, is_transfer: bool, store: &mut Store, cx: &mut Context) {
-        let term = Term(self.voted.0.max(self.highest).saturating_add(1), self.origin);
+        // All replicas may have lost their votes, and got the last decisions back from another datacenter. Those would look
+        // later than the new term, so its calls would count as void and be executed again.
+        let position = self.position(store);
+        Branch::TermBeyondVotes.record_if(|| position.0.0 > self.voted.0.max(self.highest));
+        let term = Term(self.voted.0.max(self.highest).max(position.0.0).saturating_add(1), self.origin);
         if term <= self.voted {
             return;
         }
@@ -69,7 +74,7 @@ impl Election {
         }
         tracing::debug!("is a candidate for term {} (pre-vote: {is_pre_vote})", term.0);
         self.role = Role::Candidate(Campaign { term, is_pre_vote, votes: BTreeMap::new() });
-        let (position, own) = (self.position(store), cx.id);
+        let own = cx.id;
         for id in cx.members.group().filter(|id| *id != own).collect::<Vec<_>>() {
             cx.send(id, Message::RequestVote { term, position, is_pre_vote, is_transfer });
         }
