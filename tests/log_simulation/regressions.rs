@@ -7,9 +7,10 @@ use dynomite_tests::resp::words;
 use crate::faults::Fault::{
     self, DatastoreEmptied, DiskFull, DiskLost, Isolate, JoinEverywhere, Kill, LostConnection, Start,
 };
+use crate::features::{Feature, Features};
 use crate::histories::{QUORUM, cluster, values};
 use crate::outages::{cut, read};
-use crate::schedule::{FIRST_WITH_CHANGES, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED};
+use crate::schedule::{FIRST_WITH_CHANGES, Focus, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED, play};
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
@@ -206,6 +207,13 @@ fn seeds_with_rare_races_pass() {
         assert_eq!(crate::run(*seed, faults, None), Ok(()), "seed {seed}");
         assert_reached(branches);
     }
+}
+
+#[test]
+fn a_stale_key_with_a_late_extension_does_not_wait_for_the_rebuild_that_waits_for_it() {
+    let features = Some(Features::of(&[Feature::Overflow, Feature::ShortDeadlines]));
+    assert_eq!(play(STABLE + 3_010_000_891, Focus { faults: &[], features }, None).result(), Ok(()));
+    assert_reached(&[Branch::StaleBesideRebuild]);
 }
 
 #[test]

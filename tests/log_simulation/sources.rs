@@ -141,6 +141,25 @@ fn the_only_replica_reports_no_loss_after_a_flush_of_its_marker() {
 }
 
 #[test]
+fn a_rebuild_that_has_copied_nothing_leaves_its_datastore_the_best_one_across_a_restart() {
+    let mut world = cluster(&[1, 1], false);
+    assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":1\r\n");
+    world.run(500);
+    world.nodes[1].is_datastore_up = false;
+    world.disconnect(1);
+    assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":2\r\n");
+    (0..2).for_each(|at| world.flush_datastore(at, Some(OWN_DATABASE)));
+    world.run(2000);
+    assert!(status(&world, 0).is_rebuilding);
+    (0..2).for_each(|at| world.kill(at, true));
+    world.nodes[1].is_datastore_up = true;
+    (0..2).for_each(|at| world.start(at));
+    world.run(8000);
+    assert_eq!(values(&mut world, "n"), ["2"; 2]);
+    assert_eq!(outages::lost(&world), 0);
+}
+
+#[test]
 fn a_datastore_with_more_entries_and_a_gap_does_not_become_the_source() {
     let case = || {
         let mut world = cluster(&[1, 1], false);

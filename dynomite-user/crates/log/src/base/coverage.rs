@@ -53,6 +53,8 @@ pub enum Branch {
     VoidInImage,
     /// The log of a candidate has a decision of a term in which no replica remembers a vote.
     TermBeyondVotes,
+    /// A stale key may have missed an extension, and another replica is incomplete.
+    StaleBesideRebuild,
 }
 
 /// The rare events at the writers of one thread.

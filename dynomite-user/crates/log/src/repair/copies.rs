@@ -21,6 +21,7 @@ use crate::model::position::{NodeId, Vector};
 use crate::model::trouble::Trouble;
 use crate::state::ReplicaState;
 use crate::state::phase::SUPPLY_TIME;
+use crate::storage::stale::Staleness;
 use crate::transport::message::{Content, Image, ReplicaReport};
 use crate::transport::pull::ANSWER_TIMEOUT;
 use crate::transport::view::View;
@@ -378,7 +379,10 @@ impl Repair {
             if is_extended && attempts.has_met_tainted {
                 continue;
             }
-            let others = if is_extended { &all } else { &complete };
+            // The scan of a rebuild waits for the stale keys of its source, so those must not wait for the rebuild.
+            let is_stale = repair.staleness > Some(Staleness::Prevails);
+            Branch::StaleBesideRebuild.record_if(|| is_extended && is_stale && complete.len() < all.len());
+            let others = if is_extended && !is_stale { &all } else { &complete };
             if others.iter().all(|id| attempts.tried.contains(id)) {
                 // An incomplete replica may have the skipped writes, and then becomes the source.
                 let awaits_source = repair.staleness.is_some() && complete.len() < all.len();

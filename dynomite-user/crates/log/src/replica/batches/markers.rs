@@ -206,8 +206,12 @@ impl Replica {
         self.markers.trusted_until = cx.now + CHECK_PERIOD;
         let marker = self.next_marker(flight, cx);
         let encoded = if flight.is_last { Vec::new() } else { marker.encode() };
-        // Until a rebuild has a source, the marker says how good the datastore's data are.
+        // Until a rebuild changes a key, the marker says how good the datastore's data are. Its source may never answer.
+        let is_unchanged = self.state.phase.is_rebuilding()
+            && flight.steps.is_empty()
+            && self.markers.last().is_some_and(|last| last.is_whole);
         let is_written = !self.state.phase.is_without_source()
+            && !is_unchanged
             && flight.write_error.is_none()
             && (!self.markers.is_expected(Some(&encoded))
                 || self.markers.found_at != self.markers.place
