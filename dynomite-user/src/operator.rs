@@ -80,6 +80,10 @@ fn node_of(arguments: &CommandLine) -> anyhow::Result<AskedNode> {
     if let Ok(token) = std::env::var(ADMIN_TOKEN) {
         operator.token = Some(token);
     }
+    // An IPv6 address has several colons, and may lack its brackets.
+    if let Some(text) = arguments.stats_addr.as_deref().filter(|text| text.matches(':').count() == 1) {
+        anyhow::ensure!(address::host_port(text).is_ok(), "-a {text} is not HOST or HOST:PORT");
+    }
     let with_port = arguments.stats_addr.as_deref().and_then(|text| address::advertised(text).ok());
     let with_port = with_port.filter(|given| given.port != 0);
     let port = arguments.stats_port.or(with_port.as_ref().map(|given| given.port)).unwrap_or(configured.port);

@@ -106,6 +106,8 @@ documents! {
         keys_compared: Option<u64>, keys_differing: Option<u64>,
         /// Only a running copy has these fields.
         per_second: Option<u64>, unit: Option<Unit>, seconds_left: Option<u64>,
+        /// The cause of a failed repair or rebuild.
+        reason: Option<String>,
     }
 
     /// A member of the cluster as the replying node sees it.

@@ -62,6 +62,9 @@ impl Authority {
             return Ok(());
         }
         let why = match (&self.token, &self.tls) {
+            (Some(_), None) if given.is_some() => {
+                "the token is wrong: changes need the header 'Authorization: Bearer TOKEN' with the admin_token"
+            }
             (Some(_), None) => "changes need the header 'Authorization: Bearer TOKEN' with the admin_token",
             (Some(_), Some(_)) => {
                 "changes need a certificate of the ca in stats_tls, or the header 'Authorization: Bearer TOKEN' with the \
@@ -96,6 +99,8 @@ mod tests {
         for wrong in [None, Some("secret"), Some("Bearer secre"), Some("Basic secret"), Some("Bearer ")] {
             check(&with_token, wrong, PLAIN, 401);
         }
+        let reason = |header| with_token.permit(header, PLAIN).unwrap_err().1;
+        assert!(reason(Some("Bearer secre")).contains("is wrong") && !reason(None).contains("is wrong"));
         assert!(!format!("{with_token:?}").contains("secret"));
 
         let directory = tempfile::tempdir().expect("a directory");

@@ -390,8 +390,8 @@ pub fn rebuild(admin: &Admin, _: &HttpRequest) -> Handled {
 
 pub fn resolve(admin: &Admin, _: &HttpRequest) -> Handled {
     if !admin.heal.as_ref().map_or(Ok(false), |heal| heal.resolve()).map_err(AccessDenial::Impossible)? {
-        let why = "this node reaches no replica that has diverged from it, or not all members run this release yet; \
-                   `admin rebuild` at the other side's nodes decides, too";
+        let why = "this node reaches no replica that has diverged from it, so there is nothing to resolve; if \
+                   `admin check` names such replicas during an upgrade, run `admin rebuild` at the side that must give way";
         return Err(AccessDenial::Impossible(why.to_owned()));
     }
     tracing::warn!("an operator has decided that this node's keys replace those of the replicas that have diverged");
@@ -435,6 +435,7 @@ pub fn jobs(admin: &Admin, _: &HttpRequest) -> Handled {
             seconds: until.saturating_sub(job.began_at) / 1000,
             keys_compared: compares.then_some(compared),
             keys_differing: compares.then(|| after.differing.saturating_sub(job.before.differing)),
+            reason: job.reason,
             ..api::Job::default()
         }
     };

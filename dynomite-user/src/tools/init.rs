@@ -69,7 +69,7 @@ pub struct Args {
     /// For --rotate: write nothing unless this step is possible now
     #[arg(long, value_enum, requires = "rotate")]
     step: Option<RotationStep>,
-    /// Do not ask the running nodes for their ring, or whether --rotate or --replace is the right step
+    /// Do not ask the running nodes for their ring, or whether --remove, --rotate or --replace is the right step
     #[arg(long)]
     force: bool,
     /// Ask this stats port for the ring, instead of those of all hosts
@@ -196,13 +196,18 @@ fn update_hosts(plan: &mut Plan, args: &Args, root: &Path) -> anyhow::Result<()>
         remaining.remove(name).with_context(|| format!("--remove {name}"))?;
     }
     // A host of `--replace` takes its place from the ring when it starts.
-    let needs_ring = !args.racks.is_empty() || args.rotate.is_some();
-    if let Some(node) = &args.from {
-        running::follow_node(plan, node).with_context(|| format!("--from {node}"))?;
-    } else if needs_ring && !args.force && !plan.nodes.is_empty() {
-        running::follow_any(plan, root)?;
+    let needs_ring = !args.racks.is_empty() || args.rotate.is_some() || !args.remove.is_empty();
+    let members = match &args.from {
+        Some(node) => running::follow_node(plan, node).with_context(|| format!("--from {node}"))?,
+        None if needs_ring && !args.force && !plan.nodes.is_empty() => running::follow_any(plan, root)?,
+        None => Vec::new(),
+    };
+    let stays = |host: &str| remaining.nodes.iter().any(|node| node.host == host);
+    // A member that the plan lacks would keep its old password and certificates in a rotation.
+    if let Some(member) = members.iter().find(|host| !stays(host) && !args.force) {
+        bail!("nothing was written, because {member} is still a member: run `dynomite admin decommission` first");
     }
-    plan.nodes.retain(|node| remaining.nodes.iter().any(|other| other.host == node.host));
+    plan.nodes.retain(|node| stays(&node.host));
     Ok(())
 }
 

@@ -185,7 +185,8 @@ fn each_key(
 ) -> anyhow::Result<()> {
     let Some(manifest) = manifest else {
         let mut magic = [0; 6];
-        File::open(&args.directory)?.read_exact(&mut magic).context("the file is no RDB file")?;
+        let mut file = File::open(&args.directory)?;
+        file.read_exact(&mut magic).ok().context("the file is no RDB file: its first bytes are missing")?;
         let datastore = if magic == *b"VALKEY" { "valkey" } else { "redis" };
         let client = copy::anonymous(config, config.database);
         let (_loader, source) = load(args, config, (&args.directory, datastore), &client)?;

@@ -53,6 +53,18 @@ fn a_join_shows_its_percent_rate_and_time_left() {
 }
 
 #[test]
+fn a_rebuild_without_a_source_says_why_it_has_failed() {
+    let Some(mut cluster) = Cluster::start(Shape::log(1, 2, 1)) else { return };
+    cluster.members[1].node.stop();
+    let node = &cluster.members[0].node;
+    until("the node misses its peer", || node.get("/v1/ring").contains("\"up\":false"));
+    let file = node.write_configuration();
+    run(&file, "admin rebuild", 0);
+    until("the job fails", || first_job(node)["state"] == "failed");
+    assert!(run(&file, "admin jobs", 0).contains("no other replica is reachable and complete"));
+}
+
+#[test]
 fn a_catch_up_after_a_long_outage_shows_its_progress() {
     let directory = tempfile::tempdir().unwrap();
     let shape = Shape::log(1, 3, 1).line("log_bytes_max: 1048576").line("heal_keys_per_second: 20");

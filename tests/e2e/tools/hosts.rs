@@ -310,6 +310,8 @@ fn a_cluster_shrinks_and_loses_a_rack_by_one_command_each_under_load() {
     let Some(()) = site.start_healthy(&hosts) else { return };
     let file = site.file(hosts[0]);
     assert!(run(&file, "admin decommission dc/rak3", 2).contains("has no host"));
+    assert!(run(&file, "admin -a 127.0.0.1:99999 check", 2).contains("is not HOST or HOST:PORT"));
+    assert!(site.init_with("--remove dc/r2", 1).contains("is still a member"));
     let names = [2, 5, 8].map(|at| hosts[at].0.to_string()).join(",");
     let written =
         under_load(site.client(hosts[0]), |_| _ = run(&site.file(hosts[2]), &format!("admin decommission {names}"), 0));

@@ -26,7 +26,7 @@ pub enum JobPhase {
     Done,
     /// It has ended before it was done.
     Cancelled,
-    /// The log says why.
+    /// `Job::reason` or the log says why.
     Failed,
 }
 
@@ -63,6 +63,8 @@ pub struct Job {
     /// The node's counters at the beginning and at the end.
     pub before: JobProgress,
     pub after: Option<JobProgress>,
+    /// The cause of a comparison's failure.
+    pub reason: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -116,6 +118,7 @@ impl Jobs {
             keys: 0,
             before,
             after: None,
+            reason: None,
         });
         Ok(id)
     }
@@ -160,6 +163,14 @@ impl Jobs {
             (job.phase, job.ended_at, job.after) =
                 (if is_done { JobPhase::Done } else { unfinished }, now, Some(job.before));
         }
+    }
+
+    /// Ends the job of the healer's thread as failed, unless it was cancelled.
+    pub fn fail_comparison(&self, reason: &str, now: u64) {
+        if let Some(job) = current(&mut lock(&self.0), JobKind::Compare) {
+            job.reason = Some(reason.to_owned());
+        }
+        self.end(JobKind::Compare, false, now);
     }
 
     /// The healer is about to look for something to do. `keys`: returns about how many there are.

@@ -23,7 +23,8 @@ struct Ring {
 }
 
 /// Follows the first planned node that answers as a ready member. The plan stays as it is if there is none.
-pub fn follow_any(plan: &mut Plan, root: &Path) -> anyhow::Result<()> {
+/// Returns the planned hosts that are members.
+pub fn follow_any(plan: &mut Plan, root: &Path) -> anyhow::Result<Vec<String>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ring = runtime.block_on(async {
         let mut asked = JoinSet::new();
@@ -40,28 +41,29 @@ pub fn follow_any(plan: &mut Plan, root: &Path) -> anyhow::Result<()> {
     });
     // The lookup of a name may still block.
     runtime.shutdown_background();
-    match ring {
-        Some(ring) => follow(plan, &ring),
-        None => say!(
+    let Some(ring) = ring else {
+        say!(
             "Warning: no ready node answers at its stats port, so the hosts and tokens are those of {PLAN}. If nodes \
              have moved or left since, name a stats port that this machine reaches with --from."
-        ),
+        );
+        return Ok(Vec::new());
+    };
+    for member in ring.members.iter().filter(|member| !is_planned(member, plan)) {
+        say!("Warning: {PLAN} lacks the member {}, so init changes none of its files.", member.address());
     }
-    Ok(())
+    Ok(follow(plan, &ring))
 }
 
-/// Follows the node at `HOST[:PORT]`, all of whose members must be planned.
-pub fn follow_node(plan: &mut Plan, node: &str) -> anyhow::Result<()> {
+/// Follows the node at `HOST[:PORT]`, all of whose members must be planned. Returns their hosts.
+pub fn follow_node(plan: &mut Plan, node: &str) -> anyhow::Result<Vec<String>> {
     let node = dynomite_base::address::advertised(node).ok().context("this is not HOST or HOST:PORT")?;
     let port = if node.port == 0 { STATS_PORT } else { node.port };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ring = runtime.block_on(ask(&node.host, port)).map_err(anyhow::Error::msg)?;
     for member in &ring.members {
-        let is_planned = plan.nodes.iter().any(|node| is_same(node, member));
-        anyhow::ensure!(is_planned, "{PLAN} lacks the member {}", member.address());
+        anyhow::ensure!(is_planned(member, plan), "{PLAN} lacks the member {}", member.address());
     }
-    follow(plan, &ring);
-    Ok(())
+    Ok(follow(plan, &ring))
 }
 
 /// A host may have left, or belong to another cluster by now.
@@ -83,11 +85,18 @@ fn is_same(node: &PlannedNode, member: &MemberRow) -> bool {
     node.host.eq_ignore_ascii_case(member.host.trim_matches(['[', ']']))
 }
 
-/// A host that is neither a member nor removed stays, because it may not have started yet.
-fn follow(plan: &mut Plan, ring: &Ring) {
+fn is_planned(member: &MemberRow, plan: &Plan) -> bool {
+    plan.nodes.iter().any(|node| is_same(node, member))
+}
+
+/// Returns the planned hosts that are members. A host that is neither a member nor removed stays in the plan, because it may
+/// not have started yet.
+fn follow(plan: &mut Plan, ring: &Ring) -> Vec<String> {
+    let mut members = Vec::new();
     for mut node in std::mem::take(&mut plan.nodes) {
         if let Some(member) = ring.members.iter().find(|member| is_same(&node, member)) {
             node.tokens.clone_from(&member.tokens);
+            members.push(node.host.clone());
         } else if ring.removals.stamp_of(&format!("{}:{PEER_PORT}", node.host)) > plan.last_removal {
             say!("The cluster has removed {}.", node.host);
             continue;
@@ -97,4 +106,5 @@ fn follow(plan: &mut Plan, ring: &Ring) {
         plan.nodes.push(node);
     }
     plan.last_removal = plan.last_removal.max(ring.removals.newest_stamp());
+    members
 }

@@ -9,7 +9,7 @@ use dynomite_base::{Moment, Stat, lock};
 use dynomite_protocol::Protocol;
 use dynomite_protocol::resp::info_fields::{evicts, keys_in};
 use dynomite_ring::{Node, PeerId, Place, Topology};
-use dynomite_state::{Backlog, DatastoreFault, HintsCall, JobKind, Missed, MissingData, UnknownCause};
+use dynomite_state::{Backlog, DatastoreFault, HintsCall, Missed, MissingData, UnknownCause};
 
 use super::missed::follow_owners;
 use super::pass::{Pass, RackName, URGENT_PERCENT, other_racks};
@@ -167,7 +167,7 @@ impl Healer {
         }
         if let (Err(why), Some(_)) = (&done, &wanted.repair) {
             tracing::warn!("the job has failed: {why}");
-            shared.jobs.end(JobKind::Compare, false, environment.wall_millis());
+            shared.jobs.fail_comparison(why, environment.wall_millis());
         }
         done
     }
@@ -344,11 +344,12 @@ impl Healer {
                 found.undecided
             );
             if found.unasked > 0 && pass.asks_all {
-                tracing::warn!(
+                let why = format!(
                     "{} keys were not repaired because a replica did not answer: repeat the repair",
                     found.unasked
                 );
-                environment.shared().jobs.end(JobKind::Compare, false, environment.wall_millis());
+                tracing::warn!("{why}");
+                environment.shared().jobs.fail_comparison(&why, environment.wall_millis());
             }
         }
         session.heal().map(|_| is_complete)
@@ -563,8 +564,9 @@ fn compare_if_unknown(
             let took = environment.now().since(started);
             tracing::info!("{keys} keys differed and were copied from another rack, in {took:?}");
             if is_asked && !session.skipped.is_empty() {
-                tracing::warn!("the rebuild has not copied {} keys", session.skipped.len());
-                shared.jobs.end(JobKind::Compare, false, environment.wall_millis());
+                let why = format!("the rebuild has not copied {} keys", session.skipped.len());
+                tracing::warn!("{why}");
+                shared.jobs.fail_comparison(&why, environment.wall_millis());
             } else if is_asked {
                 environment.stats().set(Stat::keys_divergent, 0);
                 environment.stats().set(Stat::keys_undecided, 0);
