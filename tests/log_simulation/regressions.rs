@@ -212,7 +212,7 @@ fn seeds_with_rare_races_pass() {
 #[test]
 fn a_stale_key_with_a_late_extension_does_not_wait_for_the_rebuild_that_waits_for_it() {
     let features = Some(Features::of(&[Feature::Overflow, Feature::ShortDeadlines]));
-    assert_eq!(play(STABLE + 3_010_000_891, Focus { faults: &[], features }, None).result(), Ok(()));
+    assert_eq!(play(STABLE + 3_010_000_891, Focus { faults: &[], features }).result(), Ok(()));
     assert_reached(&[Branch::StaleBesideRebuild]);
 }
 

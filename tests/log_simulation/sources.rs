@@ -160,6 +160,31 @@ fn a_rebuild_that_has_copied_nothing_leaves_its_datastore_the_best_one_across_a_
 }
 
 #[test]
+fn a_rebuild_from_a_former_leader_gets_the_key_that_a_void_decision_has_deleted_there() {
+    for deletion in ["DEL k", "FLUSHDB"] {
+        let mut world = cluster(&[3], false);
+        let former = world.leader().unwrap();
+        assert_eq!(ask(&mut world, former, 0, &format!("{QUORUM};SET k 1")), "+OK\r\n+OK\r\n");
+        world.run(5000);
+        isolate(&mut world, former);
+        world.send(former, 0, &words(deletion));
+        world.run(2500);
+        let leader = (0..3).find(|at| *at != former && status(&world, *at).shards_led == 1).unwrap();
+        let rebuilt = 3 - former - leader;
+        world.kill(rebuilt, false);
+        world.lose_files(rebuilt, false);
+        world.empty_datastore(rebuilt);
+        world.cuts.clear();
+        isolate(&mut world, leader);
+        world.start(rebuilt);
+        world.run(1500);
+        world.cuts.clear();
+        assert_eq!(keys(&mut world), ["k"], "{deletion}");
+        assert_eq!(values(&mut world, "k"), ["1"; 3], "{deletion}");
+    }
+}
+
+#[test]
 fn a_datastore_with_more_entries_and_a_gap_does_not_become_the_source() {
     let case = || {
         let mut world = cluster(&[1, 1], false);

@@ -10,7 +10,7 @@ use super::absence::Absence;
 use crate::base::coverage::Branch;
 use crate::datastore::batch::{Batch, Frames};
 use crate::datastore::dump::{Dump, push_image, read_dump};
-use crate::datastore::scan::{START, STEP, Scan};
+use crate::datastore::scan::{STEP, Scan};
 use crate::model::position::{NodeId, Vector};
 use crate::model::trouble::Trouble;
 use crate::state::ReplicaState;
@@ -194,6 +194,7 @@ impl Repair {
     /// Returns the next cursor and the keys of a step. `None`: the peer must ask again.
     pub fn read_keys(
         &self,
+        state: &ReplicaState,
         scan: &Scan,
         absence: Absence,
         replies: &mut Frames<'_>,
@@ -205,11 +206,13 @@ impl Repair {
             Branch::ScanAfterFlush.record_if(|| true);
             return None;
         }
-        keys.retain(|key| view.holds(key));
-        // The datastore may lack these keys, although they exist.
-        if cursor == START {
-            keys.extend(self.queue.iter().filter(|(_, repair)| repair.is_wanted()).map(|(key, _)| key.clone()));
+        // An open decision may have deleted a key, and be rolled back later.
+        if let Some(last) = state.open_decision() {
+            keys.extend(state.open_keys(last).into_names()?);
         }
+        keys.retain(|key| view.holds(key));
+        // The datastore may lack these keys, although they exist. Their copies may come before the next step.
+        keys.extend(self.queue.iter().filter(|(_, repair)| repair.is_wanted()).map(|(key, _)| key.clone()));
         Some((cursor, keys))
     }
 }

@@ -15,6 +15,14 @@ impl OpenKeys {
     pub fn may_include(&self, name: &[u8]) -> bool {
         self.0.as_ref().is_none_or(|keys| keys.contains(name))
     }
+
+    /// Returns `None` if the decisions may have written any key.
+    pub fn into_names(self) -> Option<Vec<Bytes>> {
+        let mut names = Vec::from_iter(self.0?);
+        // The order of a hash table would differ between two runs of a simulation.
+        names.sort();
+        Some(names)
+    }
 }
 
 impl ReplicaState {

@@ -209,7 +209,8 @@ impl Replica {
         // Until a rebuild changes a key, the marker says how good the datastore's data are. Its source may never answer.
         let is_unchanged = self.state.phase.is_rebuilding()
             && flight.steps.is_empty()
-            && self.markers.last().is_some_and(|last| last.is_whole);
+            && self.state.phase.survey().keys > 0
+            && self.markers.last().is_none_or(|last| last.is_whole);
         let is_written = !self.state.phase.is_without_source()
             && !is_unchanged
             && flight.write_error.is_none()

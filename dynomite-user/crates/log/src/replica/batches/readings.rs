@@ -103,7 +103,7 @@ impl Replica {
                 }
             }
             Reading::Served(Served::Keys { peer, id, scan }) => {
-                if let Some((cursor, keys)) = self.repair.read_keys(&scan, self.absence(cx), replies, cx) {
+                if let Some((cursor, keys)) = self.repair.read_keys(&self.state, &scan, self.absence(cx), replies, cx) {
                     cx.send(peer, Message::Keys { id, keys, cursor, session: self.session.id() });
                 }
             }
