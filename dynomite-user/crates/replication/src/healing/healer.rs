@@ -344,10 +344,8 @@ impl Healer {
                 found.undecided
             );
             if found.unasked > 0 && pass.asks_all {
-                let why = format!(
-                    "{} keys were not repaired because a replica did not answer: repeat the repair",
-                    found.unasked
-                );
+                let count = found.unasked;
+                let why = format!("{count} keys were not repaired because a replica did not answer: repeat the repair");
                 tracing::warn!("{why}");
                 environment.shared().jobs.fail_comparison(&why, environment.wall_millis());
             }

@@ -45,9 +45,7 @@ type Runs = BTreeMap<PeerId, Option<String>>;
 /// Lets the log's writer rebuild the datastore, and waits until it has.
 pub fn by_log(environment: &dyn Environment) -> Result<(), String> {
     if !environment.rebuild_by_log() {
-        return Err(
-            "no other replica is reachable and complete, or each one still copies keys that it has missed".to_owned()
-        );
+        return Err("no other replica is reachable and complete, or each one still copies missed keys".to_owned());
     }
     let shared = environment.shared();
     while shared.datastore.has(DatastoreFault::Log) && !shared.node.is_leaving() {
