@@ -185,6 +185,30 @@ fn a_rebuild_from_a_former_leader_gets_the_key_that_a_void_decision_has_deleted_
 }
 
 #[test]
+fn a_datastore_without_a_marker_that_has_refused_writes_before_a_restart_gives_way_or_reports_them() {
+    for (is_other_emptied, value) in [(false, "2"), (true, "1")] {
+        let mut world = cluster(&[1, 1], false);
+        assert_eq!(ask(&mut world, 1, 1, "INCR n"), ":1\r\n");
+        world.run(5000);
+        world.nodes[0].datastore.is_refusing = true;
+        assert_eq!(ask(&mut world, 1, 1, "INCR n"), ":2\r\n");
+        world.run(500);
+        for at in 0..2 {
+            world.kill(at, true);
+            world.flush_datastore(at, Some(OWN_DATABASE));
+        }
+        if is_other_emptied {
+            world.empty_datastore(1);
+        }
+        world.nodes[0].datastore.is_refusing = false;
+        (0..2).for_each(|at| world.start(at));
+        world.run(8000);
+        assert_eq!(values(&mut world, "n"), [value; 2]);
+        assert_eq!(outages::lost(&world), u64::from(is_other_emptied));
+    }
+}
+
+#[test]
 fn a_datastore_with_more_entries_and_a_gap_does_not_become_the_source() {
     let case = || {
         let mut world = cluster(&[1, 1], false);

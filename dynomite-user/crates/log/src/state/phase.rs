@@ -99,7 +99,7 @@ pub struct Unmarked {
 /// The reason why `Unmarked::entries` may not be the position. Such keys become the source only with a loss report.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Doubt {
-    /// The datastore has started from a save without a marker, which may have any age.
+    /// The datastore has started from a save without a marker, which may have any age. Or it has not confirmed the last entries.
     MayBeBehind,
     /// The log does not know all writes of the datastore, so a replay could execute any entry twice.
     MayBeAhead,

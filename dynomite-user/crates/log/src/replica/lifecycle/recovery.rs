@@ -295,7 +295,7 @@ impl Replica {
         let may_have_expired_early = cx.clocks.is_wrong() || cx.clocks.was_ahead(cx.wall_micros);
         let mut unmarked = Unmarked::default();
         if has_lost_marker {
-            unmarked = self.survey_unmarked(had_dropped, may_have_expired_early);
+            unmarked = self.survey_unmarked(&checked, had_dropped, may_have_expired_early);
             // The keys still contain the uncommitted decisions, which their commit must not execute again.
             let own_proposal = self.state.election.last_own_proposal().filter(|_| is_first_answer);
             Branch::OwnProposalWithoutMarker.record_if(|| executed.is_none() && own_proposal.is_some());
@@ -317,10 +317,13 @@ impl Replica {
     }
 
     /// The datastore has keys, and has lost its marker. `had_dropped` is its `Phase::count_dropped` from before that.
-    fn survey_unmarked(&self, had_dropped: u64, may_have_expired_early: bool) -> Unmarked {
+    fn survey_unmarked(&self, checked: &Vector, had_dropped: u64, may_have_expired_early: bool) -> Unmarked {
         let (entries, flushes) = (self.streams.known().clone(), &self.audit.flushes);
         if entries.is_empty() || self.markers.may_be_ahead_of_log() {
             return Unmarked { entries, score: 0, doubt: Some(Doubt::MayBeAhead) };
+        }
+        if self.has_unchecked_writes(checked, &entries) {
+            return Unmarked { entries, score: 0, doubt: Some(Doubt::MayBeBehind) };
         }
         let has_kept_keys = flushes.has_suspects() && !flushes.is_urgent() && !may_have_expired_early;
         // A flush that has taken only the marker is better than a marker so old that no replay reaches it.
@@ -328,6 +331,21 @@ impl Replica {
         // Only a flush or an eviction takes the marker from a running datastore.
         let is_from_save = flushes.has_counted_none() && !self.state.eviction.evicts_marker();
         Unmarked { entries, score, doubt: is_from_save.then_some(Doubt::MayBeBehind) }
+    }
+
+    /// Returns true if no reply has confirmed some writes of other replicas among these entries. After a restart the entries
+    /// are all those of the files, and the datastore may have been down or have refused the last ones.
+    fn has_unchecked_writes(&self, checked: &Vector, entries: &Vector) -> bool {
+        let earlier = &self.state.phase.survey().unmarked;
+        // The first connection that has found no marker has reset the position.
+        if earlier.entries == *entries {
+            return earlier.score == 0;
+        }
+        let own = self.state.election.origin();
+        let is_own = |entry: &Entry| {
+            [own, self.state.stream.origin()].contains(&entry.origin) || entry.term().is_some_and(|term| term.1 == own)
+        };
+        self.state.log.between(checked, entries).any(|entry| !entry.effects.is_empty() && !is_own(entry))
     }
 
     /// Sets the position from the marker. `last_keys` are those of `last_batch`.
