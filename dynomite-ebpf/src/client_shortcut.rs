@@ -15,7 +15,7 @@ use crate::maps::{CLIENT_PAIR_ENDS, CLIENT_PAIRS, LOCAL_CONFIG, LOCAL_ENDS};
 #[inline(always)]
 pub fn carry(ctx: &SkMsgContext, socket: KernelSocket, cookie: u64) -> Option<Reason> {
     // SAFETY: the value is one word; it is not freed while a program runs.
-    let end = *unsafe { CLIENT_PAIR_ENDS.get(cookie) }?;
+    let end = *unsafe { CLIENT_PAIR_ENDS.get(&cookie) }?;
     let pair = CLIENT_PAIRS.get(end / 2)?;
     if end & 1 == 1 { replies(ctx, socket, pair) } else { requests(ctx, socket, pair) }
 }
@@ -63,7 +63,7 @@ fn receiver(own: KernelSocket, other: &Sender) -> Receiver {
 #[inline(always)]
 fn send(ctx: &SkMsgContext, sender: &Sender, is_admitted: bool) -> bool {
     let is_redirected = is_admitted
-        && LOCAL_ENDS.redirect_msg(ctx, sender.receiver.get(), BPF_F_INGRESS.into()) == i64::from(sk_action::SK_PASS);
+        && LOCAL_ENDS.redirect_msg(ctx, &mut sender.receiver.get(), BPF_F_INGRESS.into()) == i64::from(sk_action::SK_PASS);
     if is_redirected {
         sender.on_redirected(ctx.size().into());
     } else {

@@ -5,6 +5,7 @@ use core::ffi::c_void;
 use core::ptr;
 
 use aya_ebpf::EbpfContext;
+use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::helpers::{bpf_ktime_get_ns, bpf_probe_read_kernel};
 use aya_ebpf::helpers::generated::{
     self, bpf_get_current_task_btf, bpf_get_socket_cookie, bpf_jiffies64, bpf_skb_load_bytes, bpf_task_pt_regs,
@@ -353,5 +354,5 @@ pub fn copy<const N: usize>(from: *const u8, len: u32, to: *mut u8) -> Option<()
 #[inline(always)]
 pub fn current_len(ctx: &SkBuffContext) -> u32 {
     // SAFETY: the context is the kernel's own.
-    unsafe { (&raw const (*ctx.skb.skb).len).read_volatile() }
+    unsafe { (&raw const (*ctx.as_ptr().cast::<__sk_buff>()).len).read_volatile() }
 }

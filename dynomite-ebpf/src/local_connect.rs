@@ -42,20 +42,21 @@ fn is_node_end(ctx: &SockOpsContext, config: &LocalConfig) -> bool {
 #[inline(always)]
 fn on_syn(ctx: &SockOpsContext) -> Option<()> {
     let (received, sent) = load::socket_of_ops(ctx)?.initial_seqs()?;
-    HANDSHAKES.insert(handshake(received.wrapping_add(1), sent.wrapping_add(1)), 0, 0).ok()
+    let (key, no_cookie) = (handshake(received.wrapping_add(1), sent.wrapping_add(1)), 0);
+    HANDSHAKES.insert(&key, &no_cookie, 0).ok()
 }
 
 #[inline(always)]
 fn on_connected(ctx: &SockOpsContext) -> Option<()> {
     let (receive, send) = load::next_seqs(ctx);
-    let noted = HANDSHAKES.get_ptr_mut(handshake(send, receive))?;
+    let noted = HANDSHAKES.get_ptr_mut(&handshake(send, receive))?;
     if load::socket_of_ops(ctx)?.is_blocking() {
         bump(Reason::LocalBlocking, 0);
         return None;
     }
-    let cookie = load::cookie(ctx);
+    let mut cookie = load::cookie(ctx);
     // SAFETY: the context is the kernel's own.
-    if LOCAL_ENDS.update(cookie, unsafe { &mut *ctx.ops }, BPF_NOEXIST.into()).is_err() {
+    if LOCAL_ENDS.update(&mut cookie, unsafe { &mut *ctx.ops }, BPF_NOEXIST.into()).is_err() {
         bump(Reason::LocalRefused, 0);
         return None;
     }
@@ -70,9 +71,9 @@ fn on_accepted(ctx: &SockOpsContext) -> Option<()> {
     let (receive, send) = load::next_seqs(ctx);
     let key = handshake(receive, send);
     // SAFETY: the value is one word.
-    let client_end = *unsafe { HANDSHAKES.get(key) }?;
-    let _ = HANDSHAKES.remove(key);
-    if client_end == 0 { None } else { LOCAL_CLIENTS.insert(load::cookie(ctx), client_end, 0).ok() }
+    let client_end = *unsafe { HANDSHAKES.get(&key) }?;
+    let _ = HANDSHAKES.remove(&key);
+    if client_end == 0 { None } else { LOCAL_CLIENTS.insert(&load::cookie(ctx), &client_end, 0).ok() }
 }
 
 /// Makes the client's end an ordinary socket again if it is in blocking mode, or the local route is off.
@@ -84,7 +85,7 @@ fn on_send(ctx: &SockOpsContext, config: &LocalConfig) -> Option<()> {
     }
     // Removal discards local replies. Without a flow or a shortcut there will be no more of them.
     let cookie = socket.cookie()?;
-    if FLOWS.get_ptr(cookie).is_some() || CLIENT_PAIR_ENDS.get_ptr(cookie).is_some() || socket.queue() != Queue::Empty {
+    if FLOWS.get_ptr(&cookie).is_some() || CLIENT_PAIR_ENDS.get_ptr(&cookie).is_some() || socket.queue() != Queue::Empty {
         return None;
     }
     // SAFETY: a map, and a key of its type. aya has no method for this.

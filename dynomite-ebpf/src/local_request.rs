@@ -84,8 +84,7 @@ fn decide(ctx: &SkMsgContext, socket: KernelSocket, slot: &Slot, index: u32) -> 
         }
     }
 
-    // SAFETY: the context is the kernel's own.
-    if unsafe { DATASTORES.redirect_msg(ctx, index, BPF_F_INGRESS.into()) } != i64::from(sk_action::SK_PASS) {
+    if DATASTORES.redirect_msg(ctx, index, BPF_F_INGRESS.into()) != i64::from(sk_action::SK_PASS) {
         return None;
     }
     local.streak.set(local.streak.get() + 1);
@@ -147,7 +146,7 @@ fn answer_hot(ctx: &SkMsgContext, slot: &Slot, hot: &HotScratch, len: u32) -> Op
     let is_done = load::first_piece_len(ctx) == len && {
         fill(ctx, &hot.reply);
         ctx.pop_data(len, request_len, 0).is_ok()
-            && LOCAL_ENDS.redirect_msg(ctx, slot.local.cookie.get(), BPF_F_INGRESS.into()) == i64::from(sk_action::SK_PASS)
+            && LOCAL_ENDS.redirect_msg(ctx, &mut slot.local.cookie.get(), BPF_F_INGRESS.into()) == i64::from(sk_action::SK_PASS)
     };
     if !is_done {
         return Some(Reason::LocalFailed);

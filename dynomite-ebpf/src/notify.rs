@@ -9,5 +9,5 @@ use crate::maps::EVENTS;
 pub fn notify(slot: &Slot, index: u32) {
     let event = Event { slot: u64::from(index), life: slot.daemon.life.get() };
     // A full ring only causes a delay: the daemon also checks every flow periodically.
-    let _ = EVENTS.output::<Event>(event, 0);
+    let _ = EVENTS.output(&event, 0);
 }

@@ -65,8 +65,7 @@ fn deliver(ctx: &SkMsgContext, slot: &Slot, index: u32, size: u64) -> Reason {
                     return start_relay(slot, index);
                 }
             }
-            // SAFETY: the context is the kernel's own.
-            let verdict = unsafe { CLIENTS.redirect_msg(ctx, index, 0) };
+            let verdict = CLIENTS.redirect_msg(ctx, index, 0);
             if verdict != i64::from(sk_action::SK_PASS) {
                 return Reason::ClientAway;
             }
@@ -113,7 +112,7 @@ fn deliver_locally(ctx: &SkMsgContext, slot: &Slot) -> bool {
     let local = &slot.local;
     if local.wanted.get() != slot.route.sent.get()
         || !load::is_contiguous(ctx)
-        || LOCAL_ENDS.redirect_msg(ctx, local.cookie.get(), BPF_F_INGRESS.into()) != i64::from(sk_action::SK_PASS)
+        || LOCAL_ENDS.redirect_msg(ctx, &mut local.cookie.get(), BPF_F_INGRESS.into()) != i64::from(sk_action::SK_PASS)
     {
         return false;
     }

@@ -82,8 +82,7 @@ fn decide(ctx: &SkBuffContext, slot: &Slot, index: u32, len: u32) -> Result<(), 
     let tail = if len > HEAD_BYTES as u32 { load::tail(ctx, len).ok_or(Reason::Unreadable)? } else { [0; 2] };
     let number = classify(&config.table, slot, scratch, len, tail)?;
     slot.route.ask(number, scratch.look.key_len.get(), load::now());
-    // SAFETY: the context is the kernel's own.
-    let verdict = unsafe { DATASTORES.redirect_skb(ctx, index, BPF_F_INGRESS.into()) };
+    let verdict = DATASTORES.redirect_skb(ctx, index, BPF_F_INGRESS.into());
     if verdict != i64::from(sk_action::SK_PASS) {
         return Err(Reason::DatastoreAway);
     }

@@ -42,8 +42,7 @@ fn carry(ctx: &SkMsgContext, index: u32, pair: &Pair, end: End, size: u64) -> Re
     if let Err(reason) = lane.admit(term, taken, size) {
         return reason;
     }
-    // SAFETY: the context is the kernel's own.
-    let verdict = unsafe { SHORTCUTS.redirect_msg(ctx, end.other().place(index), BPF_F_INGRESS.into()) };
+    let verdict = SHORTCUTS.redirect_msg(ctx, end.other().place(index), BPF_F_INGRESS.into());
     if verdict != i64::from(sk_action::SK_PASS) {
         lane.fell_in.set(term);
         return Reason::ShortAway;

@@ -270,7 +270,7 @@ fn refused(error: &clap::Error) -> UsageError {
     let message = match error.kind() {
         ErrorKind::ValueValidation => match std::error::Error::source(error) {
             Some(why) if matches!(why.downcast_ref(), Some(OptionError::Usage(_))) => why.to_string(),
-            why => return UsageError { message: why.map(ToString::to_string).unwrap_or_default(), help: false },
+            why => return UsageError { message: why.map_or_default(ToString::to_string), help: false },
         },
         ErrorKind::UnknownArgument if !argument.starts_with('-') => format!("invalid argument '{argument}'"),
         ErrorKind::InvalidSubcommand => format!("invalid argument '{}'", text(ContextKind::InvalidSubcommand)),

@@ -103,7 +103,7 @@ fn measure(load: &Load, at: SocketAddr, time: Duration) -> Vec<String> {
         tally.errors.to_string(),
         format!("{seconds:.2} s"),
         format!("{rate:.0}/s"),
-        peak.map(|peak| format!("{:.0} %", 100.0 * rate / peak)).unwrap_or_default(),
+        peak.map_or_default(|peak| format!("{:.0} %", 100.0 * rate / peak)),
         format!("{}, {} ms", of_light.errors, longest.as_millis()),
     ]
 }

@@ -133,7 +133,7 @@ pub fn check_libraries(cluster: &Cluster) {
     if let Some(command) = ioredis_command() {
         check(command, "ioredis.js", node);
     }
-    let login = node.password().map(|password| format!(":{password}@")).unwrap_or_default();
+    let login = node.password().map_or_default(|password| format!(":{password}@"));
     for protocol in ["resp2", "resp3"] {
         check_redis_rs(&format!("redis://{login}{}/?protocol={protocol}", node.address()));
     }

@@ -262,7 +262,7 @@ fn a_client_may_write_everything_before_it_reads_anything() {
     let requests = words(&format!("ECHO {text}")).repeat(30_000);
     client.send(&requests);
     for _ in 0..30_000 {
-        assert!(client.reply().text() == text);
+        assert_eq!(client.reply().text(), text);
     }
     assert_eq!(node.stat("client_output_overflow"), 0);
 }

@@ -149,7 +149,7 @@ impl Value {
     pub fn at(&self, key: &str) -> Option<&Value> {
         match self {
             Value::Map(pairs) => pairs.iter().find(|(name, _)| name.text() == key).map(|(_, value)| value),
-            _ => self.elements().chunks_exact(2).find(|pair| pair[0].text() == key).map(|pair| &pair[1]),
+            _ => self.elements().as_chunks::<2>().0.iter().find(|pair| pair[0].text() == key).map(|pair| &pair[1]),
         }
     }
 }

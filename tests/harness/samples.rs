@@ -439,7 +439,7 @@ mod tests {
         assert_eq!(seen.len(), 18, "{seen:?}");
         assert!(seen.contains("x 2 a b opt inner k v k v end"));
         for sample in SAMPLES {
-            (0..50).for_each(|_| assert!(!sample.request(&mut random).is_empty()));
+            (0..50).for_each(|_| assert_ne!(sample.request(&mut random), [] as [Vec<u8>; 0]));
         }
     }
 }

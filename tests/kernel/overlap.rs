@@ -193,7 +193,7 @@ impl Scene {
         if said.is_empty() {
             // Otherwise the client's TCP cannot confirm the reset: it drops segments that acknowledge bytes which it
             // never sent.
-            assert!(self.client.rest().is_empty());
+            assert_eq!(self.client.rest(), [] as [u8; 0]);
         }
         assert_eq!(count(&self.node, "flows_broken"), 1);
         assert!(verdicts(&self.node, "overlap") > 0);

@@ -209,7 +209,7 @@ fn a_half_closed_client_gets_what_is_outstanding() {
     client.half_close();
     datastore.resume();
     assert_eq!(client.reply(), Value::bulk("value"));
-    assert!(client.rest().is_empty());
+    assert_eq!(client.rest(), [] as [u8; 0]);
 }
 
 #[test]

@@ -210,7 +210,7 @@ fn a_rebuild_does_not_take_over_what_a_wrong_clock_has_expired() {
         world.nodes[ahead].jump = YEAR;
         world.run(5000);
         let millis = world.wall_millis(ahead);
-        assert!(world.nodes[ahead].datastore.keys(millis).is_empty());
+        assert_eq!(world.nodes[ahead].datastore.keys(millis), [] as [String; 0]);
         world.kill(2, false);
         world.empty_datastore(2);
         if is_third_down {

@@ -78,7 +78,7 @@ fn an_image_of_a_field_never_creates_a_key_that_has_expired_or_was_deleted() {
             world.step();
             assert_eq!(read(&mut world, "EXISTS k")[0], "0", "{first}, {last}");
         }
-        assert!(keys(&mut world).is_empty());
+        assert_eq!(keys(&mut world), [] as [String; 0]);
     }
 }
 

@@ -194,7 +194,7 @@ fn writers_that_lack_a_processor_serve_a_pipeline_without_an_election() {
         }
         world.step();
     }
-    assert!(replies(&mut world, follower) == counting(COUNT, |count| format!(":{count}\r\n")));
+    assert_eq!(replies(&mut world, follower), counting(COUNT, |count| format!(":{count}\r\n")));
     assert_eq!(status(&world, leader).term, term);
 }
 
@@ -251,7 +251,7 @@ fn survives_long_reply() -> bool {
         node.has_partial_reply = !unsent.is_empty();
         world.step();
     }
-    assert!(replies(&mut world, 0) == format!("STORED\r\nVALUE k 0 20000\r\n{value}\r\nEND\r\n"));
+    assert_eq!(replies(&mut world, 0), format!("STORED\r\nVALUE k 0 20000\r\n{value}\r\nEND\r\n"));
     status(&world, leader).term == term
 }
 

@@ -71,7 +71,7 @@ fn a_read_waits_for_the_return_of_its_clients_write() {
         read_together(&mut world, &key);
         bring_write_back(&mut world);
         assert_eq!(replies(&mut world, WRITER), VALUE);
-        assert!(world.closed.is_empty());
+        assert_eq!(world.closed, [] as [usize; 0]);
     }
 }
 

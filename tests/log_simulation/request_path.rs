@@ -139,6 +139,6 @@ fn the_files_replace_the_last_second_that_a_busy_datastore_has_lost() {
     world.disconnect(IDLE);
     world.nodes[IDLE].datastore = saved;
     world.run(3000);
-    assert!(values(&mut world, "k0")[IDLE] == value);
+    assert_eq!(values(&mut world, "k0")[IDLE], value);
     assert_eq!(status(&world, IDLE).counts.rebuilds, rebuilds);
 }

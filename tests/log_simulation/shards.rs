@@ -146,7 +146,7 @@ fn blocked_clients_keep_waiting_when_the_owner_in_their_rack_is_killed() {
         (0..8).for_each(|client| assert_eq!(ask(&mut world, 0, client, &format!("BLPOP q{client} 0")), ""));
         world.kill(1, is_noticed);
         world.run(4000);
-        assert!(world.replies.is_empty());
+        assert_eq!(world.replies, [] as [(usize, Vec<u8>); 0]);
         for client in 0..8 {
             assert_eq!(ask(&mut world, 3, 9, &format!("RPUSH q{client} a b")), ":2\r\n");
             assert!(replies(&mut world, client).ends_with("\r\na\r\n"));

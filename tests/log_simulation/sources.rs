@@ -440,7 +440,7 @@ fn a_datastore_from_before_a_flush_is_reported_in_a_replay_and_in_a_rebuild() {
         world.run(millis);
         world.restore(2, &snapshot, Restored::Datastore);
         world.restart_datastore(1);
-        assert!(keys(&mut world).is_empty());
+        assert_eq!(keys(&mut world), [] as [String; 0]);
         assert_eq!(status(&world, 2).counts.rebuilds - before, rebuilds);
         assert_eq!([0, 1, 2].map(|at| status(&world, at).counts.flushes_repeated), [0, 0, 1]);
     }

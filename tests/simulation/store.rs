@@ -216,6 +216,6 @@ impl Store {
             self.note_versions(words.iter().copied(), now);
         }
         let reply = self.execute(conn, &words, now);
-        Some((conn, reply)).filter(|_| self.inboxes.contains_key(&conn))
+        self.inboxes.contains_key(&conn).then_some((conn, reply))
     }
 }

@@ -174,7 +174,7 @@ pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
             checks: ledger.counts,
             hot_key_hits,
             events: world.events,
-            modes: world.modes.map(|modes| modes.counts).unwrap_or_default(),
+            modes: world.modes.map_or_default(|modes| modes.counts),
         });
     }
     let mut story = world.story.or(world.modes.map(|modes| modes.history)).unwrap_or_default();

@@ -144,7 +144,9 @@ impl Toolchain {
             return Ok(Toolchain {
                 name: "the distribution's, with its prebuilt core",
                 rustc: Some(packaged),
-                args: vec![],
+                // Debian 12 has Rust 1.96, which is older than the manifests ask for. The sources of the object, those
+                // of dynomite-common included, must therefore use no newer feature.
+                args: vec!["--ignore-rust-version"],
             });
         }
         bail!(

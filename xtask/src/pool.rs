@@ -154,7 +154,7 @@ impl ListenAddress {
 
     fn addresses(&self) -> Vec<std::net::SocketAddr> {
         let (host, port) = self.to_reach();
-        (host.as_str(), port).to_socket_addrs().map(Iterator::collect).unwrap_or_default()
+        (host.as_str(), port).to_socket_addrs().map_or_default(Iterator::collect)
     }
 }
 

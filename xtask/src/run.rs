@@ -154,7 +154,7 @@ fn greet(conf: &Path, pool: &Pool, datastore: &Datastore) {
     };
     let (host, port) = pool.listen.to_reach();
     let (stats_host, stats_port) = pool.stats.to_reach();
-    let password = pool.password.as_ref().map(|password| format!(" -a '{password}'")).unwrap_or_default();
+    let password = pool.password.as_ref().map_or_default(|password| format!(" -a '{password}'"));
     println!("\nDynomite listens at {} ({}), in front of {behind}.\n", pool.listen, conf.display());
     match (&pool.listen, pool.memcache) {
         (ListenAddress::Unix(path), false) => println!("  redis-cli -s {path}{password} set greeting hello"),

@@ -206,7 +206,7 @@ pub fn misuse(words: &[String], answer: &FetchedDocument) -> String {
 
 fn forms_of(name: &str, is_meant: impl Fn(&str) -> bool) -> String {
     let command = commands().into_iter().find(|command| command.name == name);
-    let forms = command.map(|command| command.forms).unwrap_or_default();
+    let forms = command.map_or_default(|command| command.forms);
     let forms = forms.into_iter().filter(|(form, _)| is_meant(form));
     let forms: Vec<String> = forms.map(|(form, _)| format!("dynomite admin {form}")).collect();
     forms.join(" or ")

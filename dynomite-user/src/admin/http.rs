@@ -2,7 +2,6 @@
 //! Owns: how many connections there are, and how long each may take. A slow visitor delays no other. Next: `request`, for what
 //! was asked, and `routes`, for the answer.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -198,7 +197,7 @@ async fn talk(
             activity.enter(HttpPhase::Receiving);
             let answer = respond(request, &admin, from, &activity).await;
             activity.enter(HttpPhase::Idle);
-            Ok::<_, Infallible>(answer)
+            Ok::<_, !>(answer)
         })
     });
     let mut settings = http1::Builder::new();

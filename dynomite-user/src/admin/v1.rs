@@ -63,7 +63,7 @@ pub fn server(admin: &Admin, _: &HttpRequest) -> Handled {
         awaits_clients: admin.control.node.awaits_clients(),
         sentinel_names: sentinel_names(admin),
         missing_interfaces: admin.kernel.iter().flat_map(|kernel| kernel.missing_interfaces()).collect(),
-        credentials: admin.service.as_ref().map(|service| service.credentials()).unwrap_or_default(),
+        credentials: admin.service.as_ref().map_or_default(|service| service.credentials()),
         open_ports: admin.service.iter().flat_map(|service| service.open_ports()).collect(),
     })
 }
@@ -255,7 +255,7 @@ pub fn command_peers(admin: &Admin, request: &HttpRequest) -> Handled {
     let peers = match required(request, "peer")? {
         "all" => {
             admin.control.switches.command_peers(verb, None);
-            admin.peer_registry.as_ref().map(|registry| registry.addresses()).unwrap_or_default()
+            admin.peer_registry.as_ref().map_or_default(|registry| registry.addresses())
         }
         name => find_peers(admin, name)?
             .into_iter()

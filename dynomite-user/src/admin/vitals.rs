@@ -139,11 +139,7 @@ impl Vitals {
 
     /// Returns the times since a copy of plain replication has begun, and since it has last advanced.
     pub(super) fn fill_times(&self) -> (Duration, Duration) {
-        lock(&self.state)
-            .fill
-            .as_ref()
-            .map(|fill| (fill.began_at.elapsed(), fill.advanced_at.elapsed()))
-            .unwrap_or_default()
+        lock(&self.state).fill.as_ref().map_or_default(|fill| (fill.began_at.elapsed(), fill.advanced_at.elapsed()))
     }
 
     pub(super) fn describe_datastore(&self, section: &mut Section) {

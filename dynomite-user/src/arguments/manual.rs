@@ -37,7 +37,7 @@ fn program() -> String {
          nodes of a cluster.\nWithout a command it runs a node until it is told to stop.\n.SH COMMANDS\n",
     );
     for one in command.get_subcommands() {
-        term(&mut out, one.get_name(), &one.get_about().map(ToString::to_string).unwrap_or_default());
+        term(&mut out, one.get_name(), &one.get_about().map_or_default(ToString::to_string));
     }
     let mut options = Vec::new();
     // Writing to a Vec cannot fail.

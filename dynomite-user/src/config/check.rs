@@ -47,7 +47,7 @@ fn examine_with(mut checker: Checker, text: &str) -> (LoadedConfig, Vec<Problem>
     let mut config = config.unwrap_or_else(|| Config::blank(""));
     config.installation =
         text.lines().find_map(|line| Some(line.trim_start().strip_prefix(INSTALLATION)?.trim().to_owned()));
-    let texts = parsed.root.first().map(|pool| settings::texts(&pool.node)).unwrap_or_default();
+    let texts = parsed.root.first().map_or_default(|pool| settings::texts(&pool.node));
     let overridden = BTreeMap::new();
     (LoadedConfig { config, warnings: checker.warnings, given: checker.lines, texts, overridden }, checker.problems)
 }

@@ -300,7 +300,7 @@ impl Config {
             log_disk_bytes_max: None,
             state_directory: None,
             hints_bytes_max: 64 << 20,
-            hints_age_max: Duration::from_secs(3 * 3600),
+            hints_age_max: Duration::from_hours(3),
             heal_keys_per_second: None,
             compare_percent: 2,
             timeout: Duration::ZERO,

@@ -13,7 +13,7 @@ const MARK: &str = "# former ";
 pub struct FormerMembers(Vec<Seed>);
 
 fn seeds_of(entry: &str) -> Vec<Seed> {
-    list::parse(entry.as_bytes()).map(|list| list.seeds).unwrap_or_default()
+    list::parse(entry.as_bytes()).map_or_default(|list| list.seeds)
 }
 
 impl FormerMembers {

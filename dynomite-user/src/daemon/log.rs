@@ -177,7 +177,10 @@ impl WriterThread for Writers {
         let host = fs::read_to_string("/proc/sys/kernel/hostname").ok().filter(|_| directory.is_none());
         let host = host.map(|name| format!("{name}:{}", cluster.config.dyn_listen.port));
         // `stop` must either find the writer, or prevent its start.
-        let mut thread = Some(lock(&self.thread)).filter(|_| !control.node.is_draining())?;
+        let mut thread = lock(&self.thread);
+        if control.node.is_draining() {
+            return None;
+        }
         let (prepared, node, (sender, ended)) = (self.prepared.take()?, begin(), channel());
         let options = Options {
             settings: Settings { greeting: self.io.greeting.clone(), boot, host, ..settings },

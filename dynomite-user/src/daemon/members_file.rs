@@ -23,7 +23,7 @@ pub struct MembersFile {
 pub fn saved(mut config: Config) -> Vec<Seed> {
     super::moves::Moves::restore(&mut config);
     let saved = MembersFile::of(&config).and_then(|file| file.load().ok()?);
-    saved.map(|(members, _)| members).unwrap_or_default()
+    saved.map_or_default(|(members, _)| members)
 }
 
 impl MembersFile {

@@ -110,7 +110,7 @@ pub fn serve(
 }
 
 /// Interval for resetting the histograms, so that old peaks do not hide new ones.
-const HISTOGRAMS_RESET: Duration = Duration::from_secs(5 * 60);
+const HISTOGRAMS_RESET: Duration = Duration::from_mins(5);
 
 /// Resets the histograms periodically.
 async fn clockwork(registry: Arc<Registry>) {

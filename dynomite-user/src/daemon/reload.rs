@@ -168,7 +168,7 @@ impl Service for Reloader {
 
     fn credentials(&self) -> api::Credentials {
         let RotationReport { passwords, obstacle, unsaved } = lock(&self.rotation).clone();
-        let (authorities, issuer) = self.cluster.tls.as_ref().map(|tls| tls.authorities()).unwrap_or_default();
+        let (authorities, issuer) = self.cluster.tls.as_ref().map_or_default(|tls| tls.authorities());
         api::Credentials {
             passwords,
             password_obstacle: obstacle,

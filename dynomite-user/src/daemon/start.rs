@@ -182,7 +182,7 @@ pub fn start_workers(
     let Components { config, control, kernel, registry, .. } = parts;
     let peer_registry = PeerRegistry::new(&parts.resolver, registry.control());
     let (inbox, received) = GossipInbox::new();
-    let inbox = Some(inbox).filter(|_| config.enable_gossip);
+    let inbox = config.enable_gossip.then_some(inbox);
     if parts.options.embedded_datastore {
         control.datastore.set_databases(1);
     } else if config.protocol == Protocol::Resp {

@@ -78,7 +78,7 @@ impl Workers {
         let backlog = config.backlog.max(1).unsigned_abs();
         let address = resolve(&config.listen).with_context(|| format!("listen: cannot resolve {}", config.listen))?;
         let mut bind = |port: ListenerRole, address: &Address| {
-            let sockets = takeover.as_mut().map(|takeover| takeover.take(port)).unwrap_or_default();
+            let sockets = takeover.as_mut().map_or_default(|takeover| takeover.take(port));
             match ListenSocket::inherit(address, backlog, parts.workers, sockets)? {
                 Some(listeners) => Ok(listeners),
                 None => ListenSocket::bind(address, backlog, parts.workers)

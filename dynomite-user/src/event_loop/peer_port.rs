@@ -65,7 +65,7 @@ pub(super) impl Worker {
                 Some(settings) => stream.accept_c_encryption(settings.clone()),
                 None => stream,
             };
-            return Some(stream).filter(|_| may_be_plain);
+            return may_be_plain.then_some(stream);
         };
         let started = stream.accept_tls(tls.server(), may_be_plain);
         started.inspect_err(|error| tracing::error!("a peer's connection cannot be encrypted: {error}")).ok()

@@ -75,7 +75,7 @@ pub fn libraries(from: &mut Source) -> anyhow::Result<Vec<Vec<u8>>> {
         reply => reply.context("FUNCTION LIST")?,
     };
     let code = |library: &Value<'_>| {
-        let field = library.list().chunks_exact(2).find(|pair| pair[0].text() == Some(b"library_code"))?;
+        let field = library.list().as_chunks::<2>().0.iter().find(|pair| pair[0].text() == Some(b"library_code"))?;
         field[1].text().map(<[u8]>::to_vec)
     };
     Ok(Value::of(&reply).list().iter().filter_map(code).collect())

@@ -29,12 +29,13 @@ pub fn of_datastore(config: &Config) -> anyhow::Result<Vec<Module>> {
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let module = |module: &Value<'_>| {
-        let field =
-            |name: &[u8]| module.list().chunks_exact(2).find(|pair| pair[0].text() == Some(name)).map(|pair| &pair[1]);
+        let field = |name: &[u8]| {
+            module.list().as_chunks::<2>().0.iter().find(|pair| pair[0].text() == Some(name)).map(|pair| &pair[1])
+        };
         let (name, path) = (text(field(b"name")?.text()?), field(b"path").and_then(Value::text).map(text));
         let is_built_in = path.as_ref().is_some_and(|path| path.is_empty() || *path == name);
         let path = path.map(PathBuf::from).filter(|path| path.is_absolute() && path.is_file());
-        let arguments = field(b"args").map(Value::texts).unwrap_or_default().into_iter().map(text).collect();
+        let arguments = field(b"args").map_or_default(Value::texts).into_iter().map(text).collect();
         (!is_built_in).then_some(Module { name, path, arguments })
     };
     Ok(Value::of(&reply).list().iter().filter_map(module).collect())

@@ -17,7 +17,7 @@ use crate::outage::differing;
 use crate::{Args, report};
 
 const ONE_WAY: Duration = Duration::from_millis(30);
-const PATIENCE: Duration = Duration::from_secs(1800);
+const PATIENCE: Duration = Duration::from_mins(30);
 /// A side sends 1 MB a second in SETs of 250 bytes.
 const WRITES_PER_SECOND: u32 = 4000;
 const VALUE_BYTES: usize = 210;

@@ -111,7 +111,7 @@ fn a_blocked_client_keeps_waiting_when_the_leader_dies() {
     assert_eq!(pusher.ask("RPUSH queue a b").integer(), Some(2));
     assert_eq!(waiter.reply(), Value::Array(vec![Value::bulk("queue"), Value::bulk("a")]));
     assert_eq!(pusher.ask("LRANGE queue 0 -1"), Value::Array(vec![Value::bulk("b")]));
-    assert!(waiter.ask("BLPOP empty 0.05").elements().is_empty());
+    assert_eq!(waiter.ask("BLPOP empty 0.05").elements(), []);
 }
 
 #[test]

@@ -182,7 +182,7 @@ fn a_blocking_pop_takes_one_element_of_any_owner() {
         assert_eq!(popped(client.ask(&format!("BRPOP {other} {one} 1"))), [key, "a"], "the first key goes first");
     }
     let started = Instant::now();
-    assert!(popped(client.ask(&format!("BLPOP {one} {other} 0.25"))).is_empty());
+    assert_eq!(popped(client.ask(&format!("BLPOP {one} {other} 0.25"))), [] as [String; 0]);
     assert!(started.elapsed() >= Duration::from_millis(250));
     for key in [&one, &other] {
         client.send(&[words(&format!("BLPOP {one} {other} 0")), words("PING")].concat());

@@ -103,7 +103,7 @@ fn a_peer_that_an_operator_calls_down_is_not_asked() {
     let (node, name) = (&cluster.members[0].node, cluster.members[1].place.host.0);
     let mut client = node.client();
     assert_eq!(client.ask("SET k v"), Value::ok());
-    assert!(node.get("/cluster_describe").matches("\"state\":\"UP\"").count() == 1);
+    assert_eq!(node.get("/cluster_describe").matches("\"state\":\"UP\"").count(), 1);
     node.get(&format!("/peer/down/{name}"));
     until("it is down", || node.stat("peers_down") == 1);
     assert!(node.get("/cluster_describe").contains("\"state\":\"DOWN\""));

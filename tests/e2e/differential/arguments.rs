@@ -64,9 +64,9 @@ impl Arguments {
     pub fn ask(client: &mut Client) -> Arguments {
         let docs = client.ask("COMMAND DOCS");
         let mut commands = HashMap::new();
-        for pair in docs.elements().chunks_exact(2) {
+        for pair in docs.elements().as_chunks::<2>().0 {
             let described = describe(&pair[1]);
-            for subcommand in pair[1].at("subcommands").map(Value::elements).unwrap_or_default().chunks_exact(2) {
+            for subcommand in pair[1].at("subcommands").map_or_default(Value::elements).as_chunks::<2>().0 {
                 let mut subcommand = (subcommand[0].text().replace('|', " "), describe(&subcommand[1]));
                 subcommand.1.group.clone_from(&described.group);
                 commands.insert(subcommand.0, subcommand.1);
@@ -338,17 +338,17 @@ fn base<'a>(name: &'a str, commands: &HashMap<String, Described>) -> &'a str {
 }
 
 fn describe(docs: &Value) -> Described {
-    let arguments = docs.at("arguments").map(Value::elements).unwrap_or_default();
+    let arguments = docs.at("arguments").map_or_default(Value::elements);
     Described {
-        group: docs.at("group").map(Value::text).unwrap_or_default(),
+        group: docs.at("group").map_or_default(Value::text),
         arguments: arguments.iter().map(argument).collect(),
     }
 }
 
 fn argument(docs: &Value) -> Argument {
     let text = |key: &str| docs.at(key).map(Value::text);
-    let flags = docs.at("flags").map(Value::elements).unwrap_or_default();
-    let inner = docs.at("arguments").map(Value::elements).unwrap_or_default();
+    let flags = docs.at("flags").map_or_default(Value::elements);
+    let inner = docs.at("arguments").map_or_default(Value::elements);
     let flag = |name: &str| flags.iter().any(|flag| flag.text() == name);
     Argument {
         name: text("name").unwrap_or_default(),

@@ -79,10 +79,10 @@ fn shape(value: &Value) -> String {
     match value {
         Value::Error(text) => format!("-{}", text.split(' ').next().unwrap_or_default()),
         Value::Map(pairs) => {
-            format!("%{}", pairs.first().map(|(key, value)| shape(key) + &shape(value)).unwrap_or_default())
+            format!("%{}", pairs.first().map_or_default(|(key, value)| shape(key) + &shape(value)))
         }
         Value::Array(values) | Value::Set(values) | Value::Push(values) => {
-            format!("{:?}[{}]", std::mem::discriminant(value), values.first().map(shape).unwrap_or_default())
+            format!("{:?}[{}]", std::mem::discriminant(value), values.first().map_or_default(shape))
         }
         value => format!("{:?}", std::mem::discriminant(value)),
     }

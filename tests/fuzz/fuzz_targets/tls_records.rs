@@ -94,7 +94,7 @@ fuzz_target!(|data: &[u8]| {
         // One more record, of which some bytes are others.
         client.writer().write_all(b"damaged").expect("there is room");
         client.write_tls(&mut sent).expect("a vector takes all");
-        for pair in data.chunks_exact(2) {
+        for pair in data.as_chunks::<2>().0 {
             let at = usize::from(pair[0]) % sent.len();
             sent[at] ^= pair[1];
         }

@@ -116,7 +116,7 @@ impl Meter {
     }
 
     pub fn on_eviction(&mut self, key: &[u8]) {
-        self.needed += self.shape.image(self.keys.get(key).map(|key| key.size).unwrap_or_default());
+        self.needed += self.shape.image(self.keys.get(key).map_or_default(|key| key.size));
     }
 
     pub fn on_requests(&mut self, at: usize, client: usize, bytes: &[u8]) {

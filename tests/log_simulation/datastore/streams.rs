@@ -368,7 +368,7 @@ fn info(keyspace: &mut Keyspace, words: &[&[u8]], millis: u64, out: &mut Vec<u8>
     id("last-generated-id", stream.last, out);
     id("max-deleted-entry-id", stream.max_deleted, out);
     count("entries-added", stream.added, out);
-    id("recorded-first-entry-id", first.map(|(id, _)| *id).unwrap_or_default(), out);
+    id("recorded-first-entry-id", first.map_or_default(|(id, _)| *id), out);
     count("groups", 0, out);
     for (name, entry) in [("first-entry", first), ("last-entry", stream.entries.back())] {
         encode::bulk(name.as_bytes(), out);

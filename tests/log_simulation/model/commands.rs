@@ -123,7 +123,7 @@ pub(super) fn replies(key: &Key, words: &[String]) -> Vec<Words> {
     let (flag, sum) = (|is: bool| one(u8::from(is)), |name, amount| one(get(name).map_or(0, number) + number(amount)));
     let reply = match strs(words)[..] {
         ["SET", _, "NX", ..] if value.is_some() => Vec::new(),
-        ["SET", _, "GET"] => value.map(Value::words).unwrap_or_default(),
+        ["SET", _, "GET"] => value.map_or_default(Value::words),
         ["SET" | "RENAME" | "LTRIM", ..] => one("OK"),
         ["DEL"] | ["PEXPIRE", _] => flag(value.is_some()),
         ["PEXPIRE", _, "NX"] => flag(value.is_some() && key.deadline.is_none()),
@@ -136,13 +136,13 @@ pub(super) fn replies(key: &Key, words: &[String]) -> Vec<Words> {
         ["SPOP"] if value.is_some() => return items.iter().map(|(name, _)| one(name)).collect(),
         ["ZPOPMIN"] => {
             let lowest = items.iter().min_by_key(|(_, score)| number(score));
-            lowest.map(|(name, score)| vec![name.clone(), score.clone()]).unwrap_or_default()
+            lowest.map_or_default(|(name, score)| vec![name.clone(), score.clone()])
         }
-        ["LPOP" | "SPOP"] => items.first().map(|(name, _)| one(name)).unwrap_or_default(),
+        ["LPOP" | "SPOP"] => items.first().map_or_default(|(name, _)| one(name)),
         ["RPUSH" | "LPUSH", _] => one(items.len() + 1),
         ["XADD", ..] => one(UNKNOWN),
         ["XLEN"] => one(items.len()),
-        _ if is_read(words) => value.map(Value::words).unwrap_or_default(),
+        _ if is_read(words) => value.map_or_default(Value::words),
         _ => panic!("the model lacks {words:?}"),
     };
     vec![reply]
@@ -151,7 +151,7 @@ pub(super) fn replies(key: &Key, words: &[String]) -> Vec<Words> {
 /// Removes from a reply what the model leaves open: the order of fields and members, and the id of an entry.
 pub fn normalized(words: &[String], reply: &[String]) -> Words {
     match read_type(words) {
-        Some(kind) => Value::read(kind, reply).as_ref().map(Value::words).unwrap_or_default(),
+        Some(kind) => Value::read(kind, reply).as_ref().map_or_default(Value::words),
         None if words[0] == "XADD" => one(UNKNOWN),
         None => reply.to_vec(),
     }

@@ -43,7 +43,7 @@ fn components() -> Result<Vec<Component>> {
         if !linked.insert(id.clone()) {
             continue;
         }
-        for dependency in nodes.get(&id).map(|node| list(&node["deps"])).unwrap_or_default() {
+        for dependency in nodes.get(&id).map_or_default(|node| list(&node["deps"])) {
             // Kind `null`: neither of tests nor of build scripts.
             if list(&dependency["dep_kinds"]).iter().any(|kind| kind["kind"].is_null()) {
                 next.push(text(&dependency["pkg"]));

@@ -97,7 +97,7 @@ fn mypy(_: bool) -> Result<Command> {
 }
 
 fn eslint(fix: bool) -> Result<Command> {
-    let place = npm_install(&["eslint@9.39.5", "@eslint/js@9.39.5", "globals@16.5.0"])?;
+    let place = npm_install(&["eslint@10.17.0", "@eslint/js@10.0.1", "globals@17.16.0"])?;
     let config = place.join("eslint.config.mjs");
     fs::write(&config, ESLINT_CONFIG)?;
     let mut command = shell::program(&place.join("node_modules/.bin/eslint").to_string_lossy());
@@ -106,9 +106,9 @@ fn eslint(fix: bool) -> Result<Command> {
 }
 
 fn tsc(_: bool) -> Result<Command> {
-    let modules = npm_install(&["typescript@5.9.3", "@types/node@20.19.43"])?.join("node_modules");
+    let modules = npm_install(&["typescript@7.1.2", "@types/node@26.6.13"])?.join("node_modules");
     let mut command = shell::program(&modules.join(".bin/tsc").to_string_lossy());
-    command.args(["--noEmit", "--allowJs", "--checkJs", "--strict", "--skipLibCheck", "--target", "es2022"]);
+    command.args(["--noEmit", "--allowJs", "--checkJs", "--strict", "--skipLibCheck", "--target", "es2025"]);
     command.args(["--module", "nodenext", "--types", "node", "--typeRoots"]).arg(modules.join("@types"));
     Ok(command)
 }

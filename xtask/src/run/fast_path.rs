@@ -45,7 +45,7 @@ fn text(route: &Value, admin: &str, pool: &Pool) -> String {
             "bash -c 'exec 3<>/dev/tcp/{host}/{port}; for _ in {{1..1000}}; do printf \"get none\\r\\n\" >&3; read <&3; done'"
         )
     } else {
-        let password = pool.password.as_ref().map(|password| format!(" -a {}", quoted(password))).unwrap_or_default();
+        let password = pool.password.as_ref().map_or_default(|password| format!(" -a {}", quoted(password)));
         format!("redis-cli -h {host} -p {port}{password} -r 1000 get greeting > /dev/null")
     };
     format!(

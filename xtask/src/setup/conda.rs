@@ -40,12 +40,12 @@ pub fn python() -> Result<()> {
     put_on_path("python3", &["python=3.11", "pip"], &["python3"])
 }
 
-/// Provides Node.js 20 or later with npm, unless the machine has them.
+/// Provides Node.js 26 or later with npm, unless the machine has them.
 pub fn node() -> Result<()> {
-    if has_version("node", &[], &[20]) && has_version("npm", &[], &[9]) {
+    if has_version("node", &[], &[26]) && has_version("npm", &[], &[11]) {
         return Ok(());
     }
-    put_on_path("nodejs", &["nodejs=22"], &["node", "npm"])
+    put_on_path("nodejs", &["nodejs=26"], &["node", "npm"])
 }
 
 fn has_version(program: &str, arguments: &[&str], least: &[u32]) -> bool {

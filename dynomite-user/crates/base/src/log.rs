@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Metadata, Subscriber};
@@ -224,14 +224,14 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'stat
             write_fields(&mut line, event, context);
             shorten(&mut line);
             let line = serde_json::json!({
-                "time": Zoned::now().strftime("%Y-%m-%dT%H:%M:%S%.3f%:z").to_string(),
+                "time": ZonedDateTime::now().strftime("%Y-%m-%dT%H:%M:%S%.3f%:z").to_string(),
                 "level": metadata.level().as_str().to_ascii_lowercase(),
                 "place": format!("{place}:{number}"),
                 "message": line,
             });
             return writeln!(writer, "{line}");
         }
-        write!(line, "[{}] {place}:{number} ", Zoned::now().strftime("%Y-%m-%d %H:%M:%S%.3f"))?;
+        write!(line, "[{}] {place}:{number} ", ZonedDateTime::now().strftime("%Y-%m-%d %H:%M:%S%.3f"))?;
         write_fields(&mut line, event, context);
         finish(&mut line);
         writer.write_str(&line)

@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(resolver.addresses("10.0.0.9"), addresses(&["10.0.0.9"]));
         resolver.keep_only(&BTreeSet::from(["two"]));
         resolver.found("one", &addresses(&["10.0.0.4"]));
-        assert!(resolver.addresses("one").is_empty());
+        assert_eq!(resolver.addresses("one"), [] as [IpAddr; 0]);
     }
 
     #[test]

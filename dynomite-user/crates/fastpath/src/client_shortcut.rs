@@ -36,9 +36,9 @@ impl ClientShortcut {
         let pair = shortcut.pair();
         pair.client.receiver.set(node);
         pair.node.receiver.set(client);
-        lock(&local.ends).insert(node, node_end, 0).map_err(AdoptError::map)?;
+        lock(&local.ends).insert(&node, node_end, 0).map_err(AdoptError::map)?;
         for (cookie, is_node) in [(node, true), (client, false)] {
-            lock(&local.pair_ends).insert(cookie, ClientPair::end(slot, is_node), 0).map_err(AdoptError::map)?;
+            lock(&local.pair_ends).insert(&cookie, &ClientPair::end(slot, is_node), 0).map_err(AdoptError::map)?;
         }
         pair.client.is_open.set(1);
         Ok(shortcut)

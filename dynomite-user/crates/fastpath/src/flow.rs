@@ -317,7 +317,7 @@ impl Flow {
         slot.daemon.armed.set(Armed::Watching as u64);
         {
             let mut maps = self.path.loaded.maps();
-            maps.flows.insert(cookie, self.slot, 0).map_err(AdoptError::map)?;
+            maps.flows.insert(&cookie, &self.slot, 0).map_err(AdoptError::map)?;
             if let Err(error) = maps.clients.set(self.slot, &client, 0) {
                 let _ = maps.flows.remove(&cookie);
                 return Err(AdoptError::map(error));

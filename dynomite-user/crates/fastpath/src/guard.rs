@@ -341,7 +341,7 @@ impl Guard {
         }
         let old: BTreeSet<[u32; 4]> = maps.members.keys().flatten().collect();
         for member in members.difference(&old) {
-            if let Err(error) = maps.members.insert(member, 0, 0) {
+            if let Err(error) = maps.members.insert(member, &0, 0) {
                 maps.change_rules(|rules| rules.members_known = 0)?;
                 return Err(io::Error::other(error));
             }
@@ -377,15 +377,15 @@ impl Guard {
 impl GuardMaps {
     fn change_rules(&mut self, change: impl FnOnce(&mut Rules)) -> io::Result<()> {
         change(&mut self.published);
-        self.rules.set(0, self.published, 0).map_err(io::Error::other)
+        self.rules.set(0, &self.published, 0).map_err(io::Error::other)
     }
 
     /// Creates counters for an interface.
     fn begin(&mut self, interface: u32) -> io::Result<()> {
-        let zeros = vec![Tally::default(); aya::util::nr_cpus().map_err(|(_, error)| error)?];
+        let zeros = vec![Tally::default(); aya::util::nr_cpus().map_err(|(_, error)| error)?.get() as usize];
         for (class, ruling) in countable() {
             let zeros = PerCpuValues::try_from(zeros.clone())?;
-            self.counts.insert(cell(interface, class, ruling), zeros, 0).map_err(io::Error::other)?;
+            self.counts.insert(&cell(interface, class, ruling), zeros, 0).map_err(io::Error::other)?;
         }
         Ok(())
     }

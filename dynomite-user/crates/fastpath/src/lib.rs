@@ -206,7 +206,7 @@ impl FastPath {
             let _ = maps.commands.remove(name);
         }
         for (name, row) in &routing.commands {
-            if let Err(error) = maps.commands.insert(*name, *row, 0) {
+            if let Err(error) = maps.commands.insert(name, row, 0) {
                 tracing::warn!(%error, "a command is not known to the kernel");
             }
         }

@@ -61,7 +61,7 @@ impl<E: fmt::Display + 'static> From<E> for TrialError {
     #[track_caller]
     fn from(error: E) -> TrialError {
         let at = std::panic::Location::caller();
-        let advice = advice(&error).map(|advice| format!("; {advice}")).unwrap_or_default();
+        let advice = advice(&error).map_or_default(|advice| format!("; {advice}"));
         TrialError(format!("{error}{advice} ({}:{})", file(at), at.line()))
     }
 }

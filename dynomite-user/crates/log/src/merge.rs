@@ -32,7 +32,7 @@ pub use window::Window;
 pub struct History {
     overwritten: Stamp,
     /// The last entry of each origin that has touched the key.
-    writers: SmallVec<[(Origin, u64); 1]>,
+    writers: SmallVec<(Origin, u64), 1>,
     /// The earliest deadline that an effect has found or set.
     deadline: Option<u64>,
     lives: life::Lives,
@@ -48,7 +48,7 @@ struct Changes {
     elements: HashMap<Bytes, [Stamp; SLOTS]>,
     effects: Vec<(Stamp, Effect)>,
     /// For each field or member the positions in `effects` of the updates that read it.
-    readers: HashMap<Bytes, SmallVec<[usize; 1]>>,
+    readers: HashMap<Bytes, SmallVec<usize, 1>>,
     /// Each origin's changes of the deadline.
     deadlines: BTreeMap<Origin, BTreeMap<Stamp, Option<u64>>>,
     trims: trims::Trims,
@@ -181,7 +181,7 @@ impl Need {
 /// The result of a merge: the effects to execute in this order.
 #[derive(Debug, Default)]
 pub struct Merged {
-    pub effects: SmallVec<[(Effect, Option<Ending>); 1]>,
+    pub effects: SmallVec<(Effect, Option<Ending>), 1>,
     pub setting: Setting,
     /// The result depends on the order of arrival.
     pub differs: bool,
@@ -204,7 +204,7 @@ impl Merged {
     pub fn unopposed(entry: &Entry, effect: Effect) -> Merged {
         let setting = Setting { millis: entry.millis(), ..Setting::default() };
         let ending = Ending::certain(&effect);
-        Merged { effects: SmallVec::from_buf([(effect, ending)]), setting, ..Merged::default() }
+        Merged { effects: SmallVec::from([(effect, ending)]), setting, ..Merged::default() }
     }
 
     pub fn needs_copy(&self) -> bool {
@@ -273,7 +273,7 @@ impl History {
             }
         };
         self.overwritten = self.overwritten.max(other.overwritten);
-        self.writers.extend_from_slice(&other.writers);
+        self.writers.extend(&other.writers);
         self.deadline = self.deadline.into_iter().chain(other.deadline).min();
         self.lives.join(&other.lives);
         let Some(others) = &other.changes else { return };
@@ -362,7 +362,7 @@ impl History {
             if updates.lacks_later {
                 return Merged { need: Some(Need::Removal), ..merged };
             }
-            let parts: SmallVec<[_; 2]> = updates.parts.iter().flatten().map(|part| &part.trims).collect();
+            let parts: SmallVec<_, 2> = updates.parts.iter().flatten().map(|part| &part.trims).collect();
             effect = trims::spare_later(&parts, stamp, &effect, limit);
         }
         // A write that commutes with nothing is still overwritten by a later write of its field or member.

@@ -61,7 +61,7 @@ use crate::transport::view::View;
 pub use ending::{EndTimer, EndsLog};
 pub use output::{FileChange, Output};
 
-type ShardIds = SmallVec<[u64; 8]>;
+type ShardIds = SmallVec<u64, 8>;
 
 pub struct Writer {
     /// The state of the node, with which a new shard begins.

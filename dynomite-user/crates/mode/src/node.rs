@@ -72,8 +72,7 @@ impl NodeOfLog {
         let newer = [next, Some(self.cluster.topology())].into_iter().flatten();
         self.topology = newer.chain([self.topology.clone()]).max_by_key(|topology| topology.epoch())?;
         let (shared, topology) = (self.cluster.shared(), &self.topology);
-        let known =
-            Some((topology.epoch(), shared.node.state() != NodeState::Left)).filter(|_| shared.fence.knows_ring())?;
+        let known = shared.fence.knows_ring().then(|| (topology.epoch(), shared.node.state() != NodeState::Left))?;
         if self.known.replace(known) == Some(known) {
             return None;
         }

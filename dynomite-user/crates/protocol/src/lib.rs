@@ -15,6 +15,10 @@ pub mod resp;
 pub mod split;
 mod syntax;
 
+// Only the benchmarks use criterion, and a development dependency cannot be optional.
+#[cfg(feature = "benches")]
+use criterion as _;
+
 pub use codec::{Decoder, ReplyScanner};
 pub use commands::{
     Across, Command, CommandFamily, Flags, Handler, Keys, Kind, Needs, PeerCall, PopFrom, Replay, Routing, ScriptUse,

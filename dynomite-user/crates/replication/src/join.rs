@@ -141,7 +141,7 @@ impl MemberJobs {
         // A member that sends its writes to the previous owner would keep no hints for this node.
         call_informed_members(&*self.cluster)?;
         let is_source = |peer: &PeerId| {
-            let view = topology.node(*peer).map(|node| self.cluster.peer(node)).unwrap_or_default();
+            let view = topology.node(*peer).map_or_default(|node| self.cluster.peer(node));
             view.is_up && view.is_normal && (!view.is_c || topology.is_near(*peer))
         };
         if !other_racks(&topology).iter().any(|nodes| nodes.iter().all(is_source)) {

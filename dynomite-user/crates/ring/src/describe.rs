@@ -15,8 +15,7 @@ pub fn describe<'k>(
     let mut text = String::new();
     for key in keys {
         let (hash, token) = (partitioner.hash, partitioner.token(key));
-        let part =
-            partitioner.group_of(key).map(|group| format!(" of \"{}\"", group.escape_ascii())).unwrap_or_default();
+        let part = partitioner.group_of(key).map_or_default(|group| format!(" of \"{}\"", group.escape_ascii()));
         write_line(&mut text, format_args!("{}  {}{part} = {}", key.escape_ascii(), hash.name(), token.0));
         for (datacenter, rack, owner) in topology.owners(token) {
             let Some(node) = topology.node(owner) else { continue };

@@ -19,6 +19,10 @@ mod token;
 mod token_set;
 pub mod topology;
 
+// Only the benchmarks use criterion, and a development dependency cannot be optional.
+#[cfg(feature = "benches")]
+use criterion as _;
+
 pub use dynomite_common::token::Token;
 
 pub use change::{RingChange, fingerprint, fingerprint_of};

@@ -14,7 +14,7 @@ pub struct SlotRange {
     pub first: u32,
     pub last: u32,
     /// The owner in this rack comes first.
-    pub owners: SmallVec<[PeerId; 4]>,
+    pub owners: SmallVec<PeerId, 4>,
 }
 
 /// Returns all slots, in order.
@@ -30,7 +30,7 @@ pub fn ranges(topology: &Topology) -> Vec<SlotRange> {
     let mut ranges: Vec<SlotRange> = Vec::new();
     for (at, first) in starts.iter().enumerate() {
         let last = starts.get(at + 1).map_or(SLOTS, |next| *next) - 1;
-        let owners: SmallVec<[PeerId; 4]> = snitch::near(topology, token_of_slot(*first)).collect();
+        let owners: SmallVec<PeerId, 4> = snitch::near(topology, token_of_slot(*first)).collect();
         match ranges.last_mut().filter(|before| before.owners == owners) {
             Some(before) => before.last = last,
             None => ranges.push(SlotRange { first: *first, last, owners }),

@@ -19,15 +19,11 @@ pub enum Reach {
 }
 
 /// Returns the group number of each key, counted from 0 in order of appearance, and the number of groups.
-pub fn together(
-    topology: &Topology,
-    tokens: impl Iterator<Item = Token>,
-    reach: Reach,
-) -> (SmallVec<[u32; 16]>, usize) {
-    let mut groups: HashMap<SmallVec<[PeerId; 8]>, u32> = HashMap::new();
+pub fn together(topology: &Topology, tokens: impl Iterator<Item = Token>, reach: Reach) -> (SmallVec<u32, 16>, usize) {
+    let mut groups: HashMap<SmallVec<PeerId, 8>, u32> = HashMap::new();
     let mut numbers = SmallVec::new();
     for token in tokens {
-        let mut owners: SmallVec<[PeerId; 8]> = snitch::near(topology, token).collect();
+        let mut owners: SmallVec<PeerId, 8> = snitch::near(topology, token).collect();
         if reach == Reach::All {
             owners.extend(snitch::far(topology, token).flatten());
         }

@@ -44,7 +44,7 @@ impl Clients {
     /// Registers a client unless there are already `max`; 0: no limit. Call `release_client` after success.
     pub fn admit_client(&self, max: usize) -> bool {
         let more = |clients| (max == 0 || clients < max).then_some(clients + 1);
-        self.clients.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+        self.clients.try_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 
     pub fn release_client(&self) {

@@ -40,7 +40,7 @@ impl ConsoleSlot {
     }
 
     pub fn info(&self) -> Info {
-        self.0.get().map(|console| console.info()).unwrap_or_default()
+        self.0.get().map_or_default(|console| console.info())
     }
 
     pub fn is_ready(&self) -> bool {
@@ -48,7 +48,7 @@ impl ConsoleSlot {
     }
 
     pub fn slow_requests(&self, most: usize) -> Vec<SlowLogEntry> {
-        self.0.get().map(|console| console.slow_requests(most)).unwrap_or_default()
+        self.0.get().map_or_default(|console| console.slow_requests(most))
     }
 
     pub fn clear_slow_requests(&self) {
@@ -58,7 +58,7 @@ impl ConsoleSlot {
     }
 
     pub fn latencies(&self) -> Vec<(&'static str, Vec<(u64, u64)>)> {
-        self.0.get().map(|console| console.latencies()).unwrap_or_default()
+        self.0.get().map_or_default(|console| console.latencies())
     }
 
     pub fn set(&self, options: &[(String, String)]) -> Result<(), String> {

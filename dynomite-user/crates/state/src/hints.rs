@@ -108,7 +108,7 @@ pub struct HintLimits {
 
 impl Default for HintLimits {
     fn default() -> HintLimits {
-        HintLimits { bytes_max: 64 << 20, age_max: Duration::from_secs(3 * 3600) }
+        HintLimits { bytes_max: 64 << 20, age_max: Duration::from_hours(3) }
     }
 }
 
@@ -215,7 +215,7 @@ impl Unsaved {
     }
 
     fn take(&mut self) -> Vec<u8> {
-        self.0.as_mut().map(std::mem::take).unwrap_or_default()
+        self.0.as_mut().map_or_default(std::mem::take)
     }
 }
 

@@ -23,7 +23,7 @@ pub struct LaggingWrites {
 /// A write that is counted until this value is dropped.
 pub struct LaggingWrite {
     table: Arc<LaggingWrites>,
-    counters: SmallVec<[u16; 4]>,
+    counters: SmallVec<u16, 4>,
 }
 
 impl Default for LaggingWrites {
@@ -35,9 +35,9 @@ impl Default for LaggingWrites {
 impl LaggingWrites {
     /// Counts a write of the keys with these tokens; with `None`, of every key.
     pub fn begin(self: &Arc<Self>, tokens: Option<&[Token]>) -> LaggingWrite {
-        let counters: SmallVec<_> = match tokens {
+        let counters: SmallVec<_, _> = match tokens {
             Some(tokens) => tokens.iter().map(|token| counter_of(*token) as u16).collect(),
-            None => SmallVec::from_slice(&[ALL_KEYS as u16]),
+            None => SmallVec::from([ALL_KEYS as u16]),
         };
         counters.iter().for_each(|index| _ = self.counters[usize::from(*index)].fetch_add(1, Ordering::SeqCst));
         self.total.fetch_add(1, Ordering::SeqCst);

@@ -143,7 +143,8 @@ impl Mode {
     }
 
     pub fn handover(&self) -> Handover {
-        Some(lock(&self.choice).handover).filter(|_| self.has_log()).unwrap_or_default()
+        let choice = lock(&self.choice);
+        if self.has_log() { choice.handover } else { Default::default() }
     }
 
     pub fn change_handover(&self, change: impl FnOnce(&mut Handover)) {

@@ -22,7 +22,7 @@ const NODE_DAYS: i64 = 5 * 365;
 /// Returns the fields that all certificates have. The validity begins yesterday, for clocks that are behind.
 fn params(names: Vec<String>, subject: &str, days: i64) -> Result<CertificateParams, rcgen::Error> {
     let midnight = |days: i64| {
-        let date = (Timestamp::now() + jiff::SignedDuration::from_hours(24 * days)).to_zoned(TimeZone::UTC);
+        let date = (Timestamp::now() + jiff::SignedDuration::from_hours(24 * days)).to_zoned_datetime(TimeZone::UTC);
         date_time_ymd(date.year().into(), date.month() as u8, date.day() as u8)
     };
     let mut params = CertificateParams::new(names)?;

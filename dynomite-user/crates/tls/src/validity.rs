@@ -13,7 +13,7 @@ use webpki::EndEntityCert;
 use super::provider;
 
 /// How long before its end an operator is reminded of a certificate.
-const REMINDER: Duration = Duration::from_secs(30 * 24 * 3600);
+const REMINDER: Duration = Duration::from_hours(30 * 24);
 
 /// Returns why others refuse this certificate at this time, if its own time is the reason. Those that lead to its issuer
 /// count, too.

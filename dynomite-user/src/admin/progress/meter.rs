@@ -202,7 +202,7 @@ mod tests {
         let mut meter = Meter::default();
         for (second, status, text) in steps {
             meter.observe(status, is_joining, Moment(0) + Duration::from_secs(*second));
-            assert_eq!(meter.progress().map(|progress| progress.to_string()).unwrap_or_default(), *text, "{second}");
+            assert_eq!(meter.progress().map_or_default(|progress| progress.to_string()), *text, "{second}");
         }
     }
 

@@ -2,7 +2,6 @@
 //! end of the process that they have started for the end of the node. In a container it is process 1, and everything ends with it.
 //! Owns: passing signals on to the process that serves, and returning how that one ended.
 
-use std::convert::Infallible;
 use std::ffi::CString;
 use std::io;
 use std::os::fd::AsFd as _;
@@ -62,7 +61,7 @@ impl Parent {
         self.stay()
     }
 
-    fn execute(&self) -> io::Result<Infallible> {
+    fn execute(&self) -> io::Result<!> {
         let text = |text: std::ffi::OsString| CString::new(text.into_vec()).map_err(io::Error::from);
         let arguments = std::env::args_os().map(text).collect::<io::Result<Vec<_>>>()?;
         let mut variables = vec![CString::new(format!("{VARIABLE}={}", self.successor))?];
@@ -71,7 +70,7 @@ impl Parent {
         }
         dup2_stdin(&self.link)?;
         // This very program, whatever is at its path now.
-        Ok(execve(c"/proc/self/exe", &arguments, &variables)?)
+        execve(c"/proc/self/exe", &arguments, &variables).map_err(io::Error::from)
     }
 
     /// Returns the exit code of the node when it has ended.

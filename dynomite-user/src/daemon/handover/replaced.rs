@@ -83,7 +83,7 @@ impl Replaced {
         poll(&mut [PollFd::new(&self.link, PollFlags::IN)], None)?;
         let _turn = lock(&self.turn);
         let question = HandoverRequest::parse(&receive(&self.link)?);
-        send(&self.link, &question.map(|question| self.answer(question)).unwrap_or_default())
+        send(&self.link, &question.map_or_default(|question| self.answer(question)))
     }
 
     fn answer(&self, question: HandoverRequest) -> Vec<u8> {

@@ -256,7 +256,7 @@ impl Plan {
     }
 
     pub fn has_quorum_level(&self) -> bool {
-        let options = self.nodes.first().map(|node| self.options_of(node, Path::new("/"))).unwrap_or_default();
+        let options = self.nodes.first().map_or_default(|node| self.options_of(node, Path::new("/")));
         let is_level = |name: &str| ["read_consistency", "write_consistency"].contains(&name);
         options.iter().any(|(name, level)| is_level(name) && level.to_ascii_lowercase().contains("quorum"))
     }

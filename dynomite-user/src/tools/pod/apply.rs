@@ -19,7 +19,7 @@ use crate::tools::say;
 
 const POLL_PERIOD: Duration = Duration::from_secs(1);
 /// The hook fails if no pod has changed and no key was copied for so long. A new machine and a large datastore take minutes.
-const PATIENCE: Duration = Duration::from_secs(1800);
+const PATIENCE: Duration = Duration::from_mins(30);
 
 pub async fn run(release: &Release, revision: &str, maxmemory: u64) -> anyhow::Result<()> {
     let layout = &release.layout;

@@ -63,7 +63,7 @@ impl Situation {
             let why = self.unready.get(&name).and_then(|server| server.not_ready.first());
             return Step::Wait(format!(
                 "pod {name} is no ready member{}",
-                why.map(|why| format!(": {why}")).unwrap_or_default()
+                why.map_or_default(|why| format!(": {why}"))
             ));
         }
         match (rolling::obstacle(&self.members), self.pods.iter().find(is_outdated)) {

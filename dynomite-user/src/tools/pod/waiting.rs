@@ -1,7 +1,6 @@
 //! The stats port of a pod that has no node yet. It passes the liveness probe, fails the readiness probe with the reason, and tells
 //! the other pods whether this one may begin a cluster.
 
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -62,7 +61,7 @@ impl Waiting {
             };
             let waiting = self.clone();
             let service = service_fn(move |request: Request<Incoming>| {
-                std::future::ready(Ok::<_, Infallible>(waiting.reply(request.uri().path())))
+                std::future::ready(Ok::<_, !>(waiting.reply(request.uri().path())))
             });
             let connection = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
             tokio::spawn(tokio::time::timeout(CONNECTION_TIMEOUT, connection));

@@ -109,7 +109,7 @@ impl Growing {
         self.cluster.until_connected();
         self.count();
         let owned: Vec<String> = (0..KEYS).map(|key| format!("n{key}")).filter(|key| self.is_owner(key)).collect();
-        assert!(!owned.is_empty());
+        assert_ne!(owned, [] as [String; 0]);
         let mut datastore = self.cluster.datastores().remove(3);
         for key in owned {
             until("it has every increment", || datastore.ask(&format!("GET {key}")).text() == self.rounds.to_string());

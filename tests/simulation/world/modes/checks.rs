@@ -230,7 +230,7 @@ impl World {
         for number in 0..self.members.len() {
             let now = self.now;
             let reply = self.members[number].store.within(1, |store| store.ask(&[b"GET", OTHER_KEY], now));
-            let held = Value::parse(&reply).map(|(value, _)| value.text()).unwrap_or_default();
+            let held = Value::parse(&reply).map_or_default(|(value, _)| value.text());
             if self.modes().hosts[number].has_other_program && held != number.to_string() {
                 return Err(format!("another program's key is changed: node {number} has {held:?}"));
             }

@@ -157,7 +157,7 @@ mod tests {
         assert_eq!((first.error.as_deref(), &second.error), (Some("ERR"), &None));
         assert_eq!(second.parent, Some(first.context.span));
         assert_ne!(second.context.span, first.context.span);
-        assert!(here.take().is_empty());
+        assert_eq!(here.take(), []);
     }
 
     #[test]

@@ -146,7 +146,7 @@ fn a_node_says_where_its_clients_reach_it() {
         let node = Node { clients, ..seeds(&format!("{PEER}=a/s:1")).remove(0) };
         let announced =
             Announcement { node, release: None, is_complete: true, state: NodeState::Normal, stamp, is_own: false };
-        assert!(membership.merge(vec![announced], 100, &Up(&[PEER])).is_empty());
+        assert_eq!(membership.merge(vec![announced], 100, &Up(&[PEER])), []);
         let topology = membership.topology();
         (topology.epoch(), topology.node(PeerId(1)).and_then(|node| node.clients.clone()).map(|(_, port)| port))
     };
@@ -221,7 +221,7 @@ fn c_nodes_send_no_port() {
         let node = Node { port: 9, ..seeds(&format!("{host}=a/s:1")).remove(0) };
         let announced =
             Announcement { node, release: None, is_complete: false, state: NodeState::Joining, stamp, is_own: false };
-        assert!(membership.merge(vec![announced], 100, &Up(&[])).is_empty());
+        assert_eq!(membership.merge(vec![announced], 100, &Up(&[])), []);
         (hosts(&membership), membership.topology().nodes().nth(1).map(|(_, node)| node.port))
     };
     assert_eq!(say(PEER, 5), (PEER.to_owned(), Some(8101)));

@@ -207,7 +207,7 @@ impl Provider {
         stats.add(Stat::seeds_refused, refused.len() as u64);
         match refused.as_slice() {
             [] => {
-                let why = missing.map(|why| format!("; {why}")).unwrap_or_default();
+                let why = missing.map_or_default(|why| format!("; {why}"));
                 tracing::info!("{}: {} nodes{why}", self.name, seeds.len());
             }
             [first, ..] => tracing::warn!(

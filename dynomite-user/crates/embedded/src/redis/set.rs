@@ -97,7 +97,7 @@ fn pick_members(store: &mut Store, key: &[u8], wanted: i64) -> CommandResult<Vec
         return Ok(near.map(|(member, ())| member.to_vec()).into_iter().collect());
     }
     pick(store, key, wanted, |store, key| {
-        Ok(store.set(key)?.map(|set| set.keys().map(<[u8]>::to_vec).collect()).unwrap_or_default())
+        Ok(store.set(key)?.map_or_default(|set| set.keys().map(<[u8]>::to_vec).collect()))
     })
 }
 

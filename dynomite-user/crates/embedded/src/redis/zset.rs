@@ -360,7 +360,7 @@ impl RangeQuery {
 
 fn write_result(store: &Store, arguments: Argv<'_>, by: RangeKind, reverse: bool, out: &mut Vec<u8>) -> CommandResult {
     let query = RangeQuery::of(arguments, 2, by, reverse, false)?;
-    let members = store.sorted(arguments[1])?.map(|sorted| query.select(sorted)).unwrap_or_default();
+    let members = store.sorted(arguments[1])?.map_or_default(|sorted| query.select(sorted));
     write_members(members.iter(), query.with_scores, out);
     Ok(())
 }
@@ -391,7 +391,7 @@ pub fn zrevrangebylex(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>)
 
 pub fn zrangestore(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) -> CommandResult {
     let query = RangeQuery::of(arguments, 3, RangeKind::Options, false, true)?;
-    let members = store.sorted(arguments[2])?.map(|sorted| query.select(sorted)).unwrap_or_default();
+    let members = store.sorted(arguments[2])?.map_or_default(|sorted| query.select(sorted));
     keep(store, arguments[1], members.into_iter().map(|ranked| (ranked.member, ranked.score)).collect(), out);
     Ok(())
 }
@@ -578,7 +578,7 @@ pub fn zrandmember(store: &mut Store, arguments: Argv<'_>, out: &mut Vec<u8>) ->
         return Ok(());
     }
     let picked = pick(store, arguments[1], wanted, |store, key| {
-        Ok(store.sorted(key)?.map(|sorted| sorted.iter().cloned().collect()).unwrap_or_default())
+        Ok(store.sorted(key)?.map_or_default(|sorted| sorted.iter().cloned().collect()))
     })?;
     write_members(picked.iter(), with_scores, out);
     Ok(())

@@ -26,7 +26,7 @@ impl Flow {
         local.cookie.set(cookie);
         local.version.set(session.into());
         // Without the entry everything goes over TCP.
-        let _ = self.path.loaded.maps().flows.insert(cookie, self.slot, 0);
+        let _ = self.path.loaded.maps().flows.insert(&cookie, &self.slot, 0);
     }
 
     pub fn local_use(&self) -> LocalUse {

@@ -37,9 +37,11 @@ struct Sink<'a> {
 
 impl postcard::ser_flavors::Flavor for Sink<'_> {
     type Output = ();
+    type PushError = !;
+    type FinalizeError = !;
 
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), !> {
         if let [byte] = bytes {
             self.out.tail().push(*byte);
         } else if bytes.len() >= SHARED_BYTES_MIN
@@ -53,12 +55,12 @@ impl postcard::ser_flavors::Flavor for Sink<'_> {
     }
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), !> {
         self.out.tail().push(byte);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), !> {
         Ok(())
     }
 }
@@ -82,7 +84,7 @@ pub fn read_arcs<'de, T: Deserialize<'de>, L: FromIterator<Arc<T>>, D: Deseriali
     #[derive(Deserialize)]
     #[serde(bound = "T: Deserialize<'de>")]
     struct Item<T>(#[serde(deserialize_with = "read_arc")] Arc<T>);
-    Ok(SmallVec::<[Item<T>; 2]>::deserialize(from)?.into_iter().map(|item| item.0).collect())
+    Ok(SmallVec::<Item<T>, 2>::deserialize(from)?.into_iter().map(|item| item.0).collect())
 }
 
 /// Writes the length of a frame's body into the first bytes of the frame.

@@ -22,7 +22,7 @@ const STEP_ENTRIES: u64 = 16;
 pub struct Window {
     /// The position of each key's history. A short key is in the table itself, so a lookup does not read the entry that it came
     /// from. The table has nothing else, because it holds up the writer while it grows.
-    keys: HashMap<SmallVec<[u8; 24]>, usize>,
+    keys: HashMap<SmallVec<u8, 24>, usize>,
     histories: Vec<History>,
     /// The keys of void decisions. Their histories are built again when an entry needs one of them.
     spoiled: HashSet<Bytes>,
@@ -96,7 +96,7 @@ impl Window {
     }
 
     fn history_mut(&mut self, key: &[u8]) -> &mut History {
-        let at = *self.keys.entry(SmallVec::from_slice(key)).or_insert(self.histories.len());
+        let at = *self.keys.entry(SmallVec::from(key)).or_insert(self.histories.len());
         if at == self.histories.len() {
             self.histories.push(History::default());
         }
@@ -148,7 +148,7 @@ impl Window {
         effect: Effect,
         now: u64,
     ) -> Merged {
-        let flushed = reduced.unseen_flush(entry, effect.database).map(Entry::stamp).unwrap_or_default();
+        let flushed = reduced.unseen_flush(entry, effect.database).map_or_default(Entry::stamp);
         self.merge_with(
             reduced.summary(entry, &effect, from_files),
             flushed.max(self.flushed(&effect)),

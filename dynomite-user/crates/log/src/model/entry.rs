@@ -38,10 +38,10 @@ pub struct Decision {
     pub is_awaited_everywhere: bool,
 }
 
-type DecidedCalls = SmallVec<[(u64, Option<Bytes>); 1]>;
+type DecidedCalls = SmallVec<(u64, Option<Bytes>), 1>;
 
 fn read_calls<'de, D: Deserializer<'de>>(from: D) -> Result<DecidedCalls, D::Error> {
-    let calls = SmallVec::<[(u64, Option<&[u8]>); 4]>::deserialize(from)?;
+    let calls = SmallVec::<(u64, Option<&[u8]>), 4>::deserialize(from)?;
     Ok(calls.iter().map(|(id, replies)| (*id, replies.map(copy_replies))).collect())
 }
 
@@ -66,7 +66,7 @@ pub struct Base {
     pub stream: Origin,
     pub term: Term,
     /// It is empty if the voters are unknown.
-    pub voters: SmallVec<[Voter; 3]>,
+    pub voters: SmallVec<Voter, 3>,
 }
 
 /// The memory of an entry apart from its effects, roughly.

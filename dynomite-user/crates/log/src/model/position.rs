@@ -36,16 +36,8 @@ impl Stamp {
 
 /// The number of the last entry of each stream, sorted by origin. A stream that is not listed is at 0.
 /// A vector never forgets a stream, so each new one adds about 12 bytes to every later entry.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Vector(SmallVec<[(Origin, u64); 4]>);
-
-impl Clone for Vector {
-    /// The derived form would copy the streams one by one.
-    #[inline]
-    fn clone(&self) -> Vector {
-        Vector(SmallVec::from_slice(&self.0))
-    }
-}
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Vector(SmallVec<(Origin, u64), 4>);
 
 impl Vector {
     pub(crate) fn of(origin: Origin, number: u64) -> Vector {
@@ -86,7 +78,7 @@ impl Vector {
     }
 
     pub(crate) fn meet(&mut self, other: &Vector) {
-        self.0.retain(|(origin, number)| {
+        self.0.retain_mut(|(origin, number)| {
             *number = other.get(*origin).min(*number);
             *number > 0
         });

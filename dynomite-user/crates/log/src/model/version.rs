@@ -141,7 +141,7 @@ impl Negotiation {
 
     /// Returns true if both ends of a link read what the other one may send. Otherwise the link counts as dead.
     pub fn understands(&self, id: NodeId) -> bool {
-        let heard = self.links.get(&id).map(|link| link.heard).unwrap_or_default();
+        let heard = self.links.get(&id).map_or_default(|link| link.heard);
         heard.reads >= self.uses && heard.uses <= self.reads
     }
 

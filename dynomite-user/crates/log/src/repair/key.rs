@@ -152,7 +152,7 @@ pub enum KeyState {
 #[derive(Clone, Debug, Default)]
 pub struct Attempts {
     /// The replicas that have no better value.
-    pub tried: SmallVec<[NodeId; 2]>,
+    pub tried: SmallVec<NodeId, 2>,
     /// One of them has a tainted value, which may turn out to be the only one that has got an extension in time.
     pub has_met_tainted: bool,
     /// Until this time only this replica is asked.

@@ -30,7 +30,7 @@ impl Replica {
         self.take_void(cx);
         self.state.log.reduced.forget_files(&floor);
         self.state.applied.join(&floor);
-        let from = self.markers.last().map(Marker::reached).unwrap_or_default();
+        let from = self.markers.last().map_or_default(Marker::reached);
         self.repair.bridge.last_skip = Skip { from, to: self.state.log.floor().clone(), flushes };
         cx.watches.touch_all();
         // The start of a file is written as a whole, so the skip and its keys are saved together.

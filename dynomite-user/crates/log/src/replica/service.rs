@@ -140,7 +140,7 @@ impl Replica {
                 stream: self.state.stream.origin(),
                 parent: self.state.identity.parent().clone(),
                 set_aside,
-                merging: self.state.identity.unlogged().map(|unlogged| unlogged.entries.clone()).unwrap_or_default(),
+                merging: self.state.identity.unlogged().map_or_default(|unlogged| unlogged.entries.clone()),
                 clock: None,
                 keys: self.audit.counts(),
                 loss: self.repair.losses.loss(view),
@@ -183,7 +183,7 @@ impl Replica {
     pub fn describe(&self, view: &View) -> Status {
         let lag = |member: &Member| {
             let report = view.peers.last_report(member.id);
-            let mut applied = report.map(|report| report.applied.clone()).unwrap_or_default();
+            let mut applied = report.map_or_default(|report| report.applied.clone());
             applied.raise(GENERATION, self.state.log.floor().get(GENERATION));
             let lacks_reduced =
                 !applied.includes(self.state.log.floor()) || report.is_some_and(|one| one.history.has_stale_keys);

@@ -123,7 +123,7 @@ impl ReplicaState {
         let entry = Arc::new(entry);
         cx.record(&Record::Entry(entry.clone()));
         self.log.store.append(entry.clone(), cx.now);
-        for id in cx.others().map(|member| member.id).collect::<smallvec::SmallVec<[NodeId; 8]>>() {
+        for id in cx.others().map(|member| member.id).collect::<smallvec::SmallVec<NodeId, 8>>() {
             cx.send_if_heard(id, Message::Entries { entries: vec![entry.clone()], more: None });
         }
     }

@@ -352,7 +352,7 @@ pub(crate) struct Append {
     /// The number and the term of the decision before `entries`.
     pub previous: (u64, Term),
     #[serde(deserialize_with = "read_arcs")]
-    pub entries: SmallVec<[Arc<Entry>; 2]>,
+    pub entries: SmallVec<Arc<Entry>, 2>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -115,10 +115,8 @@ impl Gather {
             write_error(Protocol::Resp, text, &mut frame);
             frame
         };
-        let errors: Vec<Vec<u8>> = outcomes
-            .iter()
-            .map(|outcome| outcome.as_ref().err().map(|one| error(one.text())).unwrap_or_default())
-            .collect();
+        let errors: Vec<Vec<u8>> =
+            outcomes.iter().map(|outcome| outcome.as_ref().err().map_or_default(|one| error(one.text()))).collect();
         let mut frames: Vec<Frames<'_>> =
             outcomes.iter().map(|outcome| Frames(outcome.as_ref().map_or(&[], |replies| &replies.frames))).collect();
         let (mut next, mut out) = (|at: usize| frames[at].next().unwrap_or(&errors[at]), Vec::new());

@@ -261,7 +261,7 @@ mod tests {
             kept.extend_from_slice(&[b'x'; 10_000]);
             assert!(matches!(scanner.scan(Expect::Values, &kept), Scanned::Incomplete { need } if need > kept.len()));
             kept.drain(..scanner.pass_over(&kept));
-            assert!(kept.is_empty());
+            assert_eq!(kept, [] as [u8; 0]);
         }
         assert_eq!(scanner.scan(Expect::Values, b"\r\nEND\r\n"), Scanned::Reply { len: 7, is_error: false });
     }

@@ -17,7 +17,7 @@ pub fn write(request: &Request<'_>, reply: &[u8], out: &mut Vec<u8>) -> bool {
     let (verb, words): (&[u8], Vec<&[u8]>) = match request.command.replay() {
         _ if taken.is_empty() => return false,
         Some(Replay::Pop(PopFrom::SortedSet)) => {
-            (b"ZADD", taken.chunks_exact(2).flat_map(|pair| [pair[1], pair[0]]).collect())
+            (b"ZADD", taken.as_chunks::<2>().0.iter().flat_map(|pair| [pair[1], pair[0]]).collect())
         }
         // The first one was the outermost.
         Some(Replay::Pop(from)) => (

@@ -86,7 +86,7 @@ pub fn learn(hello: &[u8], commands: &[u8]) -> usize {
 }
 
 pub(super) fn field<'a>(map: &'a [u8], name: &str) -> &'a [u8] {
-    list(map).chunks_exact(2).find(|pair| text(pair[0]) == name).map_or(&[], |pair| pair[1])
+    list(map).as_chunks::<2>().0.iter().find(|pair| text(pair[0]) == name).map_or(&[], |pair| pair[1])
 }
 
 fn words(set: &[u8]) -> String {

@@ -19,7 +19,7 @@ pub struct Part {
 
 /// Says for each command which parts answer it.
 #[derive(Debug, Default)]
-pub struct Places(Vec<(SmallVec<[u32; 2]>, Option<Merge>)>);
+pub struct Places(Vec<(SmallVec<u32, 2>, Option<Merge>)>);
 
 /// `groups` has a number for each key of `frames`, counted from 0 in the order of appearance. A command without a key stays
 /// with the last key before it, so that a message follows the write that it announces.
@@ -44,7 +44,7 @@ pub fn divide(frames: &[u8], groups: &[u32]) -> (Vec<Part>, Places) {
             let split = split::split(request, |_| own.next().unwrap_or_default());
             (split.fragments.iter().map(|fragment| add(fragment.group, &fragment.frame)).collect(), Some(split.merge))
         } else {
-            (SmallVec::from_slice(&[add(last, request.frame)]), None)
+            (SmallVec::from([add(last, request.frame)]), None)
         });
     });
     parts.iter_mut().for_each(|part| part.frames.extend_from_slice(EXEC));
@@ -66,7 +66,7 @@ impl Places {
                 Some(elements) => elements.next().unwrap_or(b"-ERR Dynomite: The reply of an owner is incomplete\r\n"),
                 None => replies[*group as usize],
             };
-            let own: SmallVec<[&[u8]; 2]> = groups.iter().map(next).collect();
+            let own: SmallVec<&[u8], 2> = groups.iter().map(next).collect();
             match merge {
                 Some(merge) => merge.merge(&own, out),
                 None => out.extend_from_slice(own[0]),

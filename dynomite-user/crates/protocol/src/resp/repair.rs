@@ -50,7 +50,7 @@ pub struct Rewrite {
 }
 
 /// The arguments of a call. Few calls have more.
-type CallArguments<'a> = SmallVec<[&'a [u8]; 16]>;
+type CallArguments<'a> = SmallVec<&'a [u8], 16>;
 
 impl Rewrite {
     /// `None`: the request is sent unchanged, and no time is recorded.
@@ -180,8 +180,8 @@ fn condition(request: &Request<'_>) -> &'static [u8] {
     }
 }
 
-fn roles(roles: Roles, keys: usize) -> SmallVec<[u8; 16]> {
-    let mut letters: SmallVec<[u8; 16]> = SmallVec::from_elem(b'-', keys);
+fn roles(roles: Roles, keys: usize) -> SmallVec<u8, 16> {
+    let mut letters: SmallVec<u8, 16> = std::iter::repeat_n(b'-', keys).collect();
     match roles {
         Roles::Change => letters.fill(b'k'),
         Roles::Overwrite => letters.fill(b'o'),
@@ -318,7 +318,7 @@ impl Call {
 
     /// Returns the call that deletes the record of this removal.
     pub fn cleanup(&self) -> Call {
-        let mut words: CallArguments<'_> = SmallVec::from_slice(&[&b"CLEAN"[..]]);
+        let mut words: CallArguments<'_> = SmallVec::from([&b"CLEAN"[..]]);
         words.extend(self.words().skip(1));
         Call::new(Script::Clean, &self.keys(), &words, Vec::new())
     }

@@ -50,9 +50,9 @@ pub(crate) fn word_len(bytes: &[u8]) -> usize {
     const LOW: u64 = u64::from_ne_bytes([0x21; 8]);
     const HIGH: u64 = u64::from_ne_bytes([0x80; 8]);
     let mut len = 0;
-    let mut chunks = bytes.chunks_exact(8);
-    for chunk in &mut chunks {
-        let word = u64::from_le_bytes(chunk.try_into().expect("eight bytes"));
+    let (chunks, rest) = bytes.as_chunks();
+    for chunk in chunks {
+        let word = u64::from_le_bytes(*chunk);
         // A byte below 0x21 causes a borrow. The lowest match is always correct.
         let found = word.wrapping_sub(LOW) & !word & HIGH;
         if found != 0 {
@@ -60,7 +60,7 @@ pub(crate) fn word_len(bytes: &[u8]) -> usize {
         }
         len += 8;
     }
-    len + chunks.remainder().iter().take_while(|&&byte| byte > b' ').count()
+    len + rest.iter().take_while(|&&byte| byte > b' ').count()
 }
 
 /// Parses an unsigned number. memcached accepts a leading `+`, C Dynomite does not, so `rewrite` removes it.

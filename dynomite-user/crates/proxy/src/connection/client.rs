@@ -53,7 +53,7 @@ pub struct Client<T: Transport> {
     pub received: u64,
     pub(crate) sent: u64,
     /// Its last frame on each shared connection to the datastore that it used (index, `Datastore::frames`).
-    pub last_frames: SmallVec<[(usize, u64); 1]>,
+    pub last_frames: SmallVec<(usize, u64), 1>,
     /// The one that it used last.
     pub last_datastore: usize,
     /// It had all replies when its next request came.

@@ -103,7 +103,7 @@ impl Descriptors {
             DescriptorUse::Other => self.free_max,
         };
         let more = |taken| (taken < max).then_some(taken + 1);
-        self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok().map(|_| Lease(self.clone()))
+        self.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, more).ok().map(|_| Lease(self.clone()))
     }
 
     /// Returns true if none is left for any purpose.

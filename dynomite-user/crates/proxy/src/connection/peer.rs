@@ -216,7 +216,7 @@ impl<T: Transport> PeerLink<T> {
     }
 
     fn take_held(&mut self) -> Vec<HeldRequest> {
-        self.closing.as_mut().map(std::mem::take).unwrap_or_default().held
+        self.closing.as_mut().map_or_default(std::mem::take).held
     }
 
     /// Sends what waited for this connection. Returns what cannot be sent.

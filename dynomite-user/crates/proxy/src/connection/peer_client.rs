@@ -205,7 +205,7 @@ impl<H: Host> Worker<H> {
         let held = link.succeed();
         self.lose_peer(index, Stat::peer_eof, None);
         let (peers, mut out) = self.io.peers();
-        let lost = peers.links.get_mut(index).map(|link| link.send_held(held, &mut out)).unwrap_or_default();
+        let lost = peers.links.get_mut(index).map_or_default(|link| link.send_held(held, &mut out));
         peers.mark(index);
         for (leg, fault) in lost {
             self.coordinator.on_lost(leg, fault, self.io.now, &mut self.io);
@@ -278,7 +278,7 @@ impl<H: Host> Worker<H> {
             } else if link.is_unused(are_few, now) {
                 // No request is outstanding on it.
                 let lost = link.lose(LinkEnd::Idle, &self.io.peers.peer_registry, &self.io.registry, now, &self.stats);
-                debug_assert!(lost.is_empty());
+                debug_assert_eq!(lost, []);
             } else if link.is_stuck(timeout, now) {
                 link.count_stuck(&self.stats);
                 self.lose_peer(index, Stat::peer_err, Some(&"it does not answer"));

@@ -337,14 +337,14 @@ impl<T: Transport> Io<T> {
     #[must_use]
     pub(crate) fn close_private(&mut self, client: usize) -> VecDeque<SentToDatastore> {
         let private = self.clients.get_mut(client).and_then(|client| client.private.take());
-        private.map(|index| self.close_own(index)).unwrap_or_default()
+        private.map_or_default(|index| self.close_own(index))
     }
 
     /// The same for the connection to a single replica.
     #[must_use]
     pub(crate) fn close_replica(&mut self, client: usize) -> VecDeque<SentToDatastore> {
         let replica = self.clients.get_mut(client).and_then(|client| client.replica.take());
-        replica.map(|(_, index)| self.close_own(index)).unwrap_or_default()
+        replica.map_or_default(|(_, index)| self.close_own(index))
     }
 
     /// Returns the replica if this is a client's connection to a single one.

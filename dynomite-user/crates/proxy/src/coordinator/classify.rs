@@ -33,7 +33,7 @@ pub(crate) enum Route {
     /// Every replica in this datacenter is being bootstrapped.
     Unavailable,
     /// The keys have different owners. The list has the group of each key.
-    Split(SmallVec<[u32; 16]>),
+    Split(SmallVec<u32, 16>),
     /// The keys have different owners, and the command cannot be split. The client gets this error.
     Unsplittable(String),
     /// A script declares no keys although racks have several nodes, so the owners of the keys that it writes are unknown.
@@ -128,7 +128,7 @@ impl Coordinator {
     }
 
     /// Returns the group of each key, unless all keys have the same owners.
-    fn owner_groups(&self, request: &Request<'_>, level: ConsistencyLevel) -> Option<SmallVec<[u32; 16]>> {
+    fn owner_groups(&self, request: &Request<'_>, level: ConsistencyLevel) -> Option<SmallVec<u32, 16>> {
         let stays_here = request.command.kind == Kind::Read
             && level != ConsistencyLevel::DcEachSafeQuorum
             && !self.settings.route.remote_reads;

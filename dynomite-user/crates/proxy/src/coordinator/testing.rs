@@ -237,12 +237,12 @@ impl Effects for Recorder {
     }
 
     fn missed(&mut self, peer: PeerId, why: MissedWrite, frame: &[u8]) {
-        assert!(!frame.is_empty());
+        assert_ne!(frame, b"");
         self.counted.push(format!("{} missed: {}", peer.0, why.name()));
     }
 
     fn in_doubt(&mut self, peer: PeerId, frame: &[u8]) {
-        assert!(!frame.is_empty());
+        assert_ne!(frame, b"");
         self.counted.push(format!("{} in doubt", peer.0));
     }
 

@@ -158,7 +158,7 @@ pub fn end(environment: &dyn Environment, mut heal: impl FnMut() -> Result<(), S
 /// Returns true if other replicas can be read meanwhile.
 pub(crate) fn can_wait(environment: &dyn Environment) -> bool {
     let topology = environment.topology();
-    let view = |peer: PeerId| topology.node(peer).map(|node| environment.peer(node)).unwrap_or_default();
+    let view = |peer: PeerId| topology.node(peer).map_or_default(|node| environment.peer(node));
     !has_c(environment) && others_serve(&topology, |peer| view(peer).is_up && view(peer).is_normal)
 }
 

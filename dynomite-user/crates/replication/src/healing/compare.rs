@@ -126,9 +126,9 @@ mod tests {
         let replicas = replicas.flat_map(|(number, replicas)| replicas.split(' ').map(move |held| (number, held)));
         let replicas: Vec<_> = replicas.collect();
         let right = replicas.iter().position(|(_, held)| held.starts_with('!'));
-        let replicas = replicas.into_iter().map(|(datacenter, held)| {
-            (datacenter, Some(held.trim_start_matches('!').as_bytes()).filter(|_| held != "-"))
-        });
+        let replicas = replicas
+            .into_iter()
+            .map(|(datacenter, held)| (datacenter, (held != "-").then(|| held.trim_start_matches('!').as_bytes())));
         assert_eq!(compare(&replicas.collect::<Vec<_>>(), right), expected, "{held:?}");
     }
 

@@ -15,7 +15,7 @@ pub fn copy(environment: &dyn Environment, members: &mut [CalledMember], deletes
     let mut held: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
     let topology = environment.topology();
     for member in members {
-        let view = topology.node(member.peer).map(|node| environment.peer(node)).unwrap_or_default();
+        let view = topology.node(member.peer).map_or_default(|node| environment.peer(node));
         if view.is_up && view.is_normal {
             let frames = member.node.ask_many(&dump).map_err(|error| format!("{}: {error}", member.name))?;
             // Older versions of Redis have no functions.

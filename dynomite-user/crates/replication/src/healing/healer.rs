@@ -395,7 +395,7 @@ impl Healer {
             }
             (RestartCheck::Same, None) => return Ok(()),
         };
-        self.unsure_since = Some(now).filter(|_| content == InitialContent::Unknown && hints.backlog(own).is_empty());
+        self.unsure_since = (content == InitialContent::Unknown && hints.backlog(own).is_empty()).then_some(now);
         if content == InitialContent::Incomplete && environment.shared().may_heal() {
             tracing::warn!("the datastore was restarted, or has no data: it is compared with other replicas");
         }

@@ -117,7 +117,7 @@ impl Replicas<'_> {
         let (mut equal, mut writes, mut written) = (Vec::new(), Vec::new(), Vec::new());
         for (StaleItem { key, copied }, (wanted, held)) in items.iter().zip(wanted.iter().zip(&held)) {
             let current = wanted.as_ref().filter(|item| !item.awaits_recache);
-            let version = Some(current.map(FetchedItem::version).unwrap_or_default());
+            let version = Some(current.map_or_default(FetchedItem::version));
             let write = match target.is_c {
                 // The item of a C node is equal if the source's has not changed since it was copied.
                 true if *copied == version => None,

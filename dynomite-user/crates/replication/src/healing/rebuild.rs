@@ -124,7 +124,7 @@ impl HealingSession<'_> {
             self.compare_keys_of(from, &runs, &topology, pass, &mut progress)?;
         }
         self.check_runs(&runs)?;
-        Ok(Some(progress.copied).filter(|_| self.may_go_on() && self.postponed.is_empty()))
+        Ok((self.may_go_on() && self.postponed.is_empty()).then_some(progress.copied))
     }
 
     /// Does the same because an operator says that this datastore is wrong. It has a hint for unknown keys meanwhile, so that no node copies

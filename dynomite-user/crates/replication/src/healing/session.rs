@@ -278,7 +278,7 @@ impl<'a> HealingSession<'a> {
 
     /// Returns true if keys can be copied from this member.
     pub(crate) fn is_source(&self, peer: PeerId) -> bool {
-        let view = self.environment.topology().node(peer).map(|node| self.environment.peer(node)).unwrap_or_default();
+        let view = self.environment.topology().node(peer).map_or_default(|node| self.environment.peer(node));
         view.is_up && view.is_normal || self.unread_sources.contains(&peer)
     }
 

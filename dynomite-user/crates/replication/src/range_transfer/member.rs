@@ -90,7 +90,7 @@ fn watch(cluster: &dyn ClusterEnvironment, id: u64) -> Result<(), String> {
         .transfer(id)
         .map(|transfer| (transfer.driver.clone(), transfer.driver_id, transfer.before))?;
     let driver = Node { secured: cluster.member_settings().secures_own_rack, ..driver };
-    let ask_driver = || match status(cluster, id, Some(&driver).filter(|_| driver_id != Some(PeerId::SELF))) {
+    let ask_driver = || match status(cluster, id, (driver_id != Some(PeerId::SELF)).then_some(&driver)) {
         Some(status) if status.is_driver => DriverStatus::Drives,
         Some(status) => DriverStatus::Ended(status.ring),
         None if shared.fence.state().transfer(id).is_ok_and(|transfer| transfer.is_abandoned) => DriverStatus::Removed,

@@ -29,7 +29,7 @@ fn a_key_is_kept_once_until_it_is_healed() {
     hints.remove_older(&place("a"), [&b"k"[..]], 9);
     assert_eq!(hints.backlog(&place("a")), expected);
     hints.remove(&place("a"), [&b"k"[..], b"unknown"]);
-    assert_eq!(hints.some(&place("a"), 9), [b"l"[..].into()]);
+    assert_eq!(hints.some(&place("a"), 9), [Box::<[u8]>::from(*b"l")]);
     hints.remove(&place("a"), [&b"l"[..]]);
     assert!(hints.backlog(&place("a")).is_empty() && hints.backlog(&place("c")).is_empty());
     assert_eq!(hints.counts(), HintCounts { recorded: 3, healed: 2, dropped: 0 });
@@ -60,7 +60,7 @@ fn beyond_its_limits_a_replica_must_be_compared() {
     assert_eq!(hints.backlog(&place("a")).unknown_at, 2);
     let none = Hints::new(HintLimits { bytes_max: 0, ..limits });
     none.add([(place("a"), key("k"))], 0);
-    assert!(none.places(0).is_empty());
+    assert_eq!(none.places(0), []);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn saved_hints_are_loaded_after_a_restart() {
     hints.remove(&place("a"), [&b"k"[..]]);
     hints.remove_all(&place("c"));
     let saved = hints.unsaved(Duration::ZERO);
-    assert!(hints.unsaved(Duration::ZERO).is_empty());
+    assert_eq!(hints.unsaved(Duration::ZERO), b"");
     let other = Hints::default();
     other.take_over(&hints.snapshot());
     assert_eq!((other.places(6), hints.places(6).len()), (hints.places(6), 2));
@@ -99,8 +99,8 @@ fn saved_hints_are_loaded_after_a_restart() {
         let loaded = Hints::default();
         assert!(loaded.load(&[hint_log::MAGIC, &saved].concat()) && !loaded.take_damaged());
         assert_eq!(loaded.places(6), hints.places(6));
-        assert_eq!(loaded.some(&place("a"), 9), [b"l"[..].into()]);
-        assert!(loaded.unsaved(Duration::ZERO).is_empty());
+        assert_eq!(loaded.some(&place("a"), 9), [Box::<[u8]>::from(*b"l")]);
+        assert_eq!(loaded.unsaved(Duration::ZERO), b"");
         // A node that is killed may be in the middle of a record.
         assert!(!loaded.load(&[hint_log::MAGIC, &saved[..saved.len() - 1]].concat()) && loaded.take_damaged());
         assert!(!loaded.load(b"") && loaded.take_damaged() && !loaded.take_damaged());

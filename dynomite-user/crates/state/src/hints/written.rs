@@ -10,7 +10,7 @@ pub const FUNCTIONS_HINT: &[u8] = b"dyn_o_mite:functions";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Written<'a> {
-    Keys(SmallVec<[Cow<'a, [u8]>; 2]>),
+    Keys(SmallVec<Cow<'a, [u8]>, 2>),
     /// All keys may have changed.
     Everything,
     /// PUBLISH, for example, and scripts that declare no keys.
@@ -35,7 +35,7 @@ pub fn written(frame: &[u8], protocol: Protocol) -> Written<'_> {
         let at = (key.as_ptr() as usize).checked_sub(frame.as_ptr() as usize)?;
         frame.get(at..at + key.len())
     };
-    let keys: SmallVec<_> =
+    let keys: SmallVec<_, _> =
         request.keys().map(|key| in_frame(key).map_or_else(|| Cow::Owned(key.to_vec()), Cow::Borrowed)).collect();
     if keys.is_empty() { Written::Nothing } else { Written::Keys(keys) }
 }

@@ -182,7 +182,7 @@ impl World {
         let mut reply = Vec::new();
         match (words[0], key) {
             (b"GETRANGE", Some(key)) => {
-                let value = self.held(key).write.map(|write| write.to_string()).unwrap_or_default();
+                let value = self.held(key).write.map_or_default(|write| write.to_string());
                 encode::bulk(value.as_bytes(), &mut reply);
             }
             (_, Some(key)) => {
@@ -286,7 +286,7 @@ impl World {
         let answer = cache.get(name(key).as_bytes(), now, || clock).map(|text| match text {
             Text::Missing => None,
             Text::Reply(reply, _) => {
-                let value = Arguments::of(&[b"*1\r\n", reply].concat()).next().map(<[u8]>::to_vec).unwrap_or_default();
+                let value = Arguments::of(&[b"*1\r\n", reply].concat()).next().map_or_default(<[u8]>::to_vec);
                 String::from_utf8(value).expect("digits").parse::<u64>().ok()
             }
         });

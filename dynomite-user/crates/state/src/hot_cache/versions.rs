@@ -252,7 +252,7 @@ mod tests {
             let places = (0..10_000).map(|number| versions.place(versions.hash(format!("key:{number:06}").as_bytes())));
             let places: std::collections::HashSet<u32> = places.collect();
             assert!(places.len() > 9_000, "{}", places.len());
-            assert!(versions.hash(b"a") != versions.hash(b"a\0"));
+            assert_ne!(versions.hash(b"a"), versions.hash(b"a\0"));
         }
     }
 }

@@ -9,7 +9,7 @@ use dynomite_protocol::commands::ONE;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::{Command, Decoded, Decoder, Keys, Kind, Limits, Protocol, Request, Routing};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::versions::Versions;
 
@@ -17,7 +17,7 @@ use super::versions::Versions;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Touched {
     Nothing,
-    Keys(SmallVec<[u32; 2]>),
+    Keys(SmallVec<u32, 2>),
     Everything,
 }
 
@@ -53,7 +53,7 @@ impl Touched {
         match arguments.next().and_then(find) {
             Some(command) if command.kind == Kind::Write && has_one_key(command) => {
                 let key = arguments.next().unwrap_or_default();
-                Touched::Keys(smallvec![versions.place(versions.hash(key))])
+                Touched::Keys(SmallVec::from([versions.place(versions.hash(key))]))
             }
             _ => Touched::of(frame, versions),
         }

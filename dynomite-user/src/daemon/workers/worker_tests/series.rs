@@ -52,7 +52,7 @@ fn a_series_ends_as_single_requests_do() {
     ];
     for ((lines, pieces), closes) in cases.into_iter().flat_map(|case| [(case, false), (case, true)]) {
         let expected = exchange(lines, pieces, closes, true);
-        assert!(!expected.1.is_empty());
+        assert_ne!(expected.1, "");
         assert_eq!(exchange(lines, pieces, closes, false), expected, "{lines:?} {pieces:?} {closes}");
     }
 }

@@ -293,7 +293,7 @@ impl Election {
             Some((_, follower)) => (follower.round.max(follower.heartbeat), follower.number),
             None => (0, 0),
         };
-        let [mut rounds, mut numbers]: [SmallVec<[u64; 8]>; 2] = Default::default();
+        let [mut rounds, mut numbers]: [SmallVec<u64, 8>; 2] = Default::default();
         for (round, number) in self.voters().iter().map(reached) {
             rounds.push(round);
             numbers.push(number);
@@ -329,7 +329,7 @@ impl Election {
         if number >= opening && number > self.committed(store) {
             let is_far = |member: &&crate::model::members::Member| member.datacenter != cx.members.datacenter;
             let far: Vec<NodeId> = cx.others().filter(is_far).map(|member| member.id).collect();
-            let entries: SmallVec<[_; 4]> =
+            let entries: SmallVec<_, 4> =
                 self.proposed.iter().take_while(|entry| entry.number <= number).cloned().collect();
             invariant!(
                 entries.last().is_none_or(|last| last.term() == self.led_term()),
@@ -361,7 +361,7 @@ impl Election {
                 .is_some_and(|one| self.are_majority([Voter(own_id, self.origin), Voter(id, one.origin)]))
         };
         let group = cx.members.group().filter(|id| *id != own_id).map(|id| (id, commits_itself(id)));
-        let group: SmallVec<[(NodeId, bool); 4]> = group.collect();
+        let group: SmallVec<(NodeId, bool), 4> = group.collect();
         let Role::Leader(own) = &mut self.role else { return false };
         let demand = own.demand;
         let spare = own.thrift.spare_follower(&group, |id| own.followers.get(&id).map(Follower::progress), demand, cx);

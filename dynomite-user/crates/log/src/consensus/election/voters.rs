@@ -37,7 +37,7 @@ impl Election {
             let present = || cx.members.group().find(|id| origin_of(*id) == Some(voter.1));
             Voter(if cx.members.is_replica(voter.0) { voter.0 } else { present().unwrap_or(voter.0) }, voter.1)
         };
-        let mut voters: SmallVec<[Voter; 8]> = self.voters().iter().map(with_new_id).collect();
+        let mut voters: SmallVec<Voter, 8> = self.voters().iter().map(with_new_id).collect();
         let owners = || cx.members.near().filter(|member| member.is_owner).map(|member| member.id);
         let has_keys = |id| id == cx.id || cx.peers.report(id, cx.now).is_some_and(|one| one.content == Content::Whole);
         let copies = |id| cx.peers.last_report(id).is_some_and(|one| one.content != Content::Whole);

@@ -159,7 +159,7 @@ pub struct Streams(Vec<Origin>);
 type PackedStamp = (u64, usize);
 /// The stamps of the overwrite and of the deadline are left out if they are the last one. `created_millis` follows if it is
 /// known, and then `expiry` if `is_reborn` holds. Earlier releases ignore both.
-type Packed = (u8, PackedStamp, [Option<PackedStamp>; 2], Option<u64>, SmallVec<[(usize, u64); 4]>);
+type Packed = (u8, PackedStamp, [Option<PackedStamp>; 2], Option<u64>, SmallVec<(usize, u64), 4>);
 
 impl Streams {
     fn position(&mut self, origin: Origin) -> usize {

@@ -28,7 +28,7 @@ pub const COMMANDS: &[&str] = &[
 const WORDS_MAX: u32 = 7000;
 
 /// Returns the keys that a request reads. There are none if its result is always dumped.
-pub fn sources<'a>(request: &Request<'a>) -> SmallVec<[&'a [u8]; 2]> {
+pub fn sources<'a>(request: &Request<'a>) -> SmallVec<&'a [u8], 2> {
     match request.command.name {
         name if !COMMANDS.contains(&name) || request.args > WORDS_MAX => SmallVec::new(),
         "copy" | "rename" | "renamenx" => request.argument(1).into_iter().collect(),

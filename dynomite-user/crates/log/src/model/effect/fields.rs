@@ -13,7 +13,7 @@ use super::{ABSENT, Head, Kind, UNPROBED, integer};
 
 const NO_DEADLINE: i64 = -1;
 
-pub type Fields<'a> = SmallVec<[&'a [u8]; 4]>;
+pub type Fields<'a> = SmallVec<&'a [u8], 4>;
 
 /// Returns the words behind `FIELDS <number>`, and how many of them belong to one field.
 fn listed<'a>(request: &Request<'a>) -> (Fields<'a>, usize) {

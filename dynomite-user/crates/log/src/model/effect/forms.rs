@@ -218,7 +218,7 @@ pub struct Execution<'a> {
     pub request: &'a Request<'a>,
     pub form: Form,
     pub reply: &'a [u8],
-    pub probes: SmallVec<[(&'a [u8], i64); 2]>,
+    pub probes: SmallVec<(&'a [u8], i64), 2>,
     /// The reply to PEXPIRETIME after the command.
     pub deadline: Option<i64>,
     pub dump: Option<&'a [u8]>,
@@ -244,8 +244,7 @@ impl Execution<'_> {
             Form::Set if request.args == 3 => Head::of(Kind::Overwrite).write(request.frame, out),
             // HSETNX has met its condition.
             Form::Same(Kind::HashPut) if is_conditional => {
-                let words: SmallVec<[&[u8]; 4]> =
-                    [&b"HSET"[..]].into_iter().chain(request.arguments().skip(1)).collect();
+                let words: SmallVec<&[u8], 4> = [&b"HSET"[..]].into_iter().chain(request.arguments().skip(1)).collect();
                 self.head(Kind::HashPut, key).write_words(&words, out);
             }
             Form::Same(kind) => {
@@ -270,7 +269,7 @@ impl Execution<'_> {
     }
 
     fn write_by_words(&mut self, key: &[u8], out: &mut Vec<u8>) -> Option<()> {
-        let words: SmallVec<[&[u8]; 8]> = self.request.arguments().collect();
+        let words: SmallVec<&[u8], 8> = self.request.arguments().collect();
         let is_null = matches!(self.reply, b"$-1\r\n" | b"*-1\r\n");
         let has_option = |from: usize, name| words.iter().skip(from).any(|word| is_any(word, &[name]));
         let overwrite = Head::of(Kind::Overwrite);
@@ -285,7 +284,11 @@ impl Execution<'_> {
             Form::SetValue(2) => overwrite.write_words(&[b"SET", key, words[2]], out),
             Form::SetValue(at) => write_set(key, words[usize::from(at)], self.deadline?, out),
             Form::SetMany => {
-                words[1..].chunks_exact(2).for_each(|pair| overwrite.write_words(&[b"SET", pair[0], pair[1]], out));
+                words[1..]
+                    .as_chunks::<2>()
+                    .0
+                    .iter()
+                    .for_each(|pair| overwrite.write_words(&[b"SET", pair[0], pair[1]], out));
             }
             Form::Delete if is_null => {}
             Form::Delete => words[1..].iter().for_each(|key| overwrite.write_words(&[b"DEL", key], out)),
@@ -326,7 +329,7 @@ impl Execution<'_> {
                 self.head(Kind::Other, key).write_words(&[b"LREM", key, list_end(is(3, "left")), element], out);
             }
             Form::JsonSetMany => {
-                for set in words[1..].chunks_exact(3) {
+                for set in words[1..].as_chunks::<3>().0 {
                     self.head(Kind::Other, set[0]).write_words(&[b"JSON.SET", set[0], set[1], set[2]], out);
                 }
             }

@@ -120,7 +120,7 @@ pub fn write_effects(execution: &mut Execution<'_>, words: &[&[u8]], out: &mut V
             }
         }
         Form::AutoClaim => {
-            let [claimed, deleted] = [1, 2].map(|at| reply.list().get(at).map(ids_of).unwrap_or_default());
+            let [claimed, deleted] = [1, 2].map(|at| reply.list().get(at).map_or_default(ids_of));
             let just_id: Vec<&[u8]> = words[6..].iter().copied().filter(|word| is_any(word, &["justid"])).collect();
             if !claimed.is_empty() {
                 write(Kind::Other, 1, &[&[b"XCLAIM", words[1], words[2], words[3], b"0"], &claimed, &just_id]);

@@ -72,9 +72,9 @@ pub struct FlushCheck {
     before_info: u64,
     own: u64,
     /// The position of the DBSIZE of each database, and then its reply.
-    sizes: SmallVec<[(u8, usize, Option<u64>); 1]>,
+    sizes: SmallVec<(u8, usize, Option<u64>), 1>,
     /// The databases whose DBSIZE follows the calls, because those only read them.
-    unsized_reads: SmallVec<[Database; 8]>,
+    unsized_reads: SmallVec<Database, 8>,
     /// The replies of the batch, while it waits for the count.
     held: Option<Vec<u8>>,
     /// The count behind the batch. `Some(None)`: the datastore has not told it.
@@ -165,7 +165,7 @@ impl OutsideFlushes {
 
     /// Returns what the marker of a batch says.
     pub fn note(&self, check: &FlushCheck) -> FlushNote {
-        let digits = self.sizes.iter().map(|size| (u64::BITS - size.keys.leading_zeros()) as u8);
+        let digits = self.sizes.iter().map(|size| size.keys.bit_width() as u8);
         FlushNote {
             count: self.expected.map(|count| count.saturating_add(check.own)),
             largest: (0..).zip(digits).max_by_key(|(_, digits)| *digits).filter(|_| check.own == 0).unwrap_or_default(),

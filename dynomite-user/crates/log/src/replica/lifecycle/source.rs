@@ -64,7 +64,7 @@ impl Replica {
     fn compare_with_sources(&mut self, best_since: Moment, cx: &mut Context) {
         let (logged, mut available) = (self.state.log.logged(), Vector::default());
         cx.reachable().for_each(|(_, report)| available.join(&report.logged));
-        available.meet(&self.state.phase.survey().marker.as_ref().map(Marker::reached).unwrap_or_default());
+        available.meet(&self.state.phase.survey().marker.as_ref().map_or_default(Marker::reached));
         // The comparison needs a log that has everything of the datastore's history that any other log has.
         let is_usable = |report: &ReplicaReport| {
             report.applied.includes(self.state.log.floor())

@@ -9,7 +9,7 @@ use dynomite_protocol::resp::element_cursor::{ElementCursor, ReplicaTag, WANDERI
 use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::resp::{encode, transaction, trimming};
 use dynomite_protocol::{Command, Database, Flags, Keys, Kind as Access, Protocol, Request, Routing, Stateful};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::observe::{Observed, complete_command, plan_command};
 use super::scripts::{Scripts, in_own_database};
@@ -35,7 +35,7 @@ use crate::state::ReplicaState;
 use crate::transport::view::View;
 
 /// The requests of one call.
-pub type Plan = SmallVec<[Planned; 2]>;
+pub type Plan = SmallVec<Planned, 2>;
 
 #[derive(Clone)]
 pub enum Planned {
@@ -108,7 +108,7 @@ impl Executor {
         if refused_deletions.is_none() && !call.guards.iter().all(|guard| cx.watches.holds(guard, cx.now)) {
             return Running {
                 job,
-                requests: smallvec![Planned::Known(b"*-1\r\n")],
+                requests: SmallVec::from([Planned::Known(b"*-1\r\n")]),
                 commands: start..start,
                 is_awaited: true,
                 is_repeatable: false,

@@ -83,7 +83,9 @@ mod tests {
         let (origin, seen, term, base, previous) = Default::default();
         let effects = "<first|second>".into();
         let entries =
-            smallvec::smallvec![Entry { origin, number: 1, micros: 0, shard: 0, seen, decision: None, effects }.into()];
+            smallvec::SmallVec::from([
+                Entry { origin, number: 1, micros: 0, shard: 0, seen, decision: None, effects }.into()
+            ]);
         let append = Append { term, round: 0, committed: 0, base, previous, entries };
         let frames = b"a second, a first";
         let quote =

@@ -35,7 +35,7 @@ fn rendered(call: &Call) -> String {
 #[track_caller]
 fn check(line: &str, expected: &str) {
     let call = call(line);
-    assert_eq!(call.as_ref().map(rendered).unwrap_or_default(), expected, "{line}");
+    assert_eq!(call.as_ref().map_or_default(rendered), expected, "{line}");
     let Some(mut call) = call else { return };
     assert_eq!(call.time(), 1234);
     // The complete frames, with digest and with text.
@@ -205,7 +205,7 @@ fn repairs() {
     let check = |line: &str, reply: &str, expected: &str| {
         let read = call(line).unwrap();
         let held = TimedValue::of(reply.as_bytes()).unwrap();
-        assert_eq!(read.write_of(&held).as_ref().map(rendered).unwrap_or_default(), expected, "{line}");
+        assert_eq!(read.write_of(&held).as_ref().map_or_default(rendered), expected, "{line}");
     };
     let exists = "*3\r\n$1\r\nE\r\n$2\r\n17\r\n$1\r\nv\r\n";
     let lives = "*5\r\n$1\r\nE\r\n$2\r\n17\r\n$1\r\nv\r\n:250\r\n$1\r\n0\r\n";

@@ -206,7 +206,7 @@ impl Coordinator {
         client: ClientId,
         request: &Request<'_>,
         effects: &impl Effects,
-    ) -> Result<SmallVec<[Target; 4]>, String> {
+    ) -> Result<SmallVec<Target, 4>, String> {
         let name = request.command.name;
         let Some(token) = request.key.map(|key| self.token(key)) else {
             // Redisson probes for WAITAOF before its first lock, and does without it only after these words.
@@ -220,7 +220,7 @@ impl Coordinator {
             return Err(self.unsplittable(request));
         }
         let replicas = snitch::near(&self.topology, token).filter(|peer| !self.is_c(*peer, client.0, effects));
-        let mut replicas: SmallVec<[Target; 4]> = replicas.map(|peer| Target::vote(peer, 0)).collect();
+        let mut replicas: SmallVec<Target, 4> = replicas.map(|peer| Target::vote(peer, 0)).collect();
         match request.command.replay().is_some() {
             true => replicas = self.candidates(replicas, token, effects),
             false => replicas.sort_by_key(|target| !self.answers(target.peer, Kind::Read, Standing::Stalled, effects)),

@@ -35,7 +35,7 @@ pub(crate) struct ClientCaches {
     /// The clients that have CLIENT TRACKING on or wait for it, by their ids.
     clients: BTreeMap<u64, CachingClient>,
     /// The ids of the clients that have read each key since its last change, in rising order.
-    readers: HashMap<Key, SmallVec<[u64; 2]>>,
+    readers: HashMap<Key, SmallVec<u64, 2>>,
     bytes: usize,
     /// The epoch of the ring in which they were read.
     epoch: u64,
@@ -102,7 +102,7 @@ impl ClientCaches {
         self.bytes = self.bytes + size_of_readers(key, readers.len()) - size_of_readers(key, before);
     }
 
-    fn take_readers(&mut self, key: &[u8]) -> SmallVec<[u64; 2]> {
+    fn take_readers(&mut self, key: &[u8]) -> SmallVec<u64, 2> {
         let readers = self.readers.remove(key).unwrap_or_default();
         self.bytes -= size_of_readers(key, readers.len());
         readers

@@ -156,7 +156,7 @@ impl Coordinator {
                 encode::array_head(4, reply);
                 encode::bulk(host.as_bytes(), reply);
                 encode::integer(port.into(), reply);
-                encode::bulk(&self.topology.node(owner).map(id_of).unwrap_or_default(), reply);
+                encode::bulk(&self.topology.node(owner).map_or_default(id_of), reply);
                 encode::array_head(0, reply);
             }
         }
@@ -164,7 +164,7 @@ impl Coordinator {
 
     fn cluster_shards(&self, client: ClientId, version: Version, effects: &impl Effects, reply: &mut Vec<u8>) {
         // Ranges with the same owners are one shard.
-        let mut shards: Vec<(SmallVec<[PeerId; 4]>, Vec<u32>)> = Vec::new();
+        let mut shards: Vec<(SmallVec<PeerId, 4>, Vec<u32>)> = Vec::new();
         for SlotRange { first, last, owners } in self.slots_by_state(effects) {
             match shards.iter_mut().find(|shard| shard.0 == owners) {
                 Some((_, slots)) => slots.extend([first, last]),
@@ -182,7 +182,7 @@ impl Coordinator {
             for (place, owner) in owners.into_iter().enumerate() {
                 let Endpoint { host, port } = self.endpoint(client, owner, effects);
                 encode::map_head(7, version, reply);
-                let id = self.topology.node(owner).map(id_of).unwrap_or_default();
+                let id = self.topology.node(owner).map_or_default(id_of);
                 let role: &[u8] = if place == 0 { b"master" } else { b"replica" };
                 let health: &[u8] = if effects.is_up(owner) { b"online" } else { b"fail" };
                 let texts = [

@@ -142,7 +142,7 @@ impl ClientState {
 
     /// In a cluster: the token of a watched key, if there is one.
     pub(crate) fn watched_token(&self) -> Option<Token> {
-        Some(self.watched).filter(|_| !self.begun.is_first_watch())
+        (!self.begun.is_first_watch()).then_some(self.watched)
     }
 }
 

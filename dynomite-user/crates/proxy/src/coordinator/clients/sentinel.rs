@@ -141,7 +141,7 @@ impl Coordinator {
         out: &mut Vec<u8>,
     ) {
         let Endpoint { host, port } = self.endpoint(shown.client, peer, effects);
-        let id = String::from_utf8_lossy(&self.topology.node(peer).map(id_of).unwrap_or_default()).into_owned();
+        let id = String::from_utf8_lossy(&self.topology.node(peer).map_or_default(id_of)).into_owned();
         let is_up =
             role == "master" || if role == "slave" { self.is_serving(peer, effects) } else { effects.reaches(peer) };
         let name = match role {

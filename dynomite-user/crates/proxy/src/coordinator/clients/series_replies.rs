@@ -15,7 +15,7 @@ use crate::coordinator::{Coordinator, Effects, Leg};
 pub struct Collected<'a> {
     /// The leg of the reply that would continue them.
     next: Option<Leg>,
-    frames: SmallVec<[&'a [u8]; 64]>,
+    frames: SmallVec<&'a [u8], 64>,
 }
 
 impl Coordinator {

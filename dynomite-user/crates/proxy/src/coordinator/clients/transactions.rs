@@ -74,7 +74,7 @@ impl Coordinator {
         if let Some(why) = transaction::unfit(request).or_else(|| self.unsupported_reason(client, request)) {
             return Some(why);
         }
-        let keys: SmallVec<[Token; 4]> = request.keys().map(|key| self.token(key)).collect();
+        let keys: SmallVec<Token, 4> = request.keys().map(|key| self.token(key)).collect();
         let has_log = self.has_log();
         let state = client_mut(&mut self.clients, client)?;
         let watched = state.watched_token();
@@ -193,7 +193,7 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) -> Admission {
-        let tokens: SmallVec<[Token; 4]> = request.keys().map(|key| self.token(key)).collect();
+        let tokens: SmallVec<Token, 4> = request.keys().map(|key| self.token(key)).collect();
         let before = client_mut(&mut self.clients, client).and_then(|state| state.watched_token());
         let (_, owners) = together(&self.topology, before.into_iter().chain(tokens.iter().copied()), Reach::All);
         let replicas = snitch::near(&self.topology, tokens[0]).filter(|peer| !self.is_c(*peer, client.0, effects));
@@ -343,7 +343,7 @@ impl Coordinator {
         let state = client.and_then(|client| client_mut(&mut self.clients, client));
         let level = state.map_or(ConsistencyLevel::DcOne, |state| state.levels.write);
         self.flight.tickets.postpone(ticket, NO_DEADLINE, now);
-        let by = SmallVec::from_slice(&[Target::vote(by, 0)]);
+        let by = SmallVec::from([Target::vote(by, 0)]);
         let led = self.open_led(
             ticket,
             LeaderRequest::new(frame, client.unwrap_or(ClientId(0)), level, by).already_sent(),

@@ -64,7 +64,7 @@ impl Run {
 #[derive(Default)]
 pub(crate) struct Lanes {
     /// A lane exists while it has a call in progress, or is in `due`.
-    queued: FxHashMap<Lane, SmallVec<[Box<Run>; 2]>>,
+    queued: FxHashMap<Lane, SmallVec<Box<Run>, 2>>,
     /// The newest run of one lane. It is not in `queued`, so a pipeline needs no lookup.
     open: Option<Box<Run>>,
     due: Vec<Lane>,

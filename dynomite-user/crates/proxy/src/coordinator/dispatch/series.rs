@@ -73,8 +73,8 @@ impl Coordinator {
         }
         let level = state.levels.has_prefixes().then(|| state.levels.of(&first));
         let has_both_kinds = way == Way::Datastore || way == Way::Logged && state.has_one_log_level();
-        let mut requests = SmallVec::<[(Request<'_>, Option<Token>); REQUESTS_MAX]>::new();
-        let (mut groups, mut rest) = (SmallVec::<[(u32, Positions); 8]>::new(), bytes);
+        let mut requests = SmallVec::<(Request<'_>, Option<Token>), REQUESTS_MAX>::new();
+        let (mut groups, mut rest) = (SmallVec::<(u32, Positions), 8>::new(), bytes);
         let (has_window, mut window) = (self.has_windows(), state.reply_queue.window);
         if state.reply_queue.is_empty() {
             window.begin_round(self.settings.timeout, now);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dynomite_log::call::Call;
 use dynomite_log::{COSTLY_SHARERS_MAX, is_pop};
 use dynomite_protocol::{Request, Routing};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::lanes::Run;
 
@@ -29,7 +29,7 @@ pub(super) fn may_share(request: &Request<'_>) -> bool {
 
 /// The runs of one call, in the order of their requests.
 pub(crate) struct Group {
-    pub runs: SmallVec<[Box<Run>; 1]>,
+    pub runs: SmallVec<Box<Run>, 1>,
     pub bytes: usize,
     costly: usize,
     /// The time that the call has left, in milliseconds.
@@ -38,7 +38,7 @@ pub(crate) struct Group {
 
 impl Group {
     pub fn of(run: Box<Run>, timeout: u32) -> Group {
-        Group { bytes: run.frames.len(), costly: run.costly, runs: smallvec![run], timeout }
+        Group { bytes: run.frames.len(), costly: run.costly, runs: SmallVec::from([run]), timeout }
     }
 
     #[inline]

@@ -150,7 +150,7 @@ impl Coordinator {
         }
         let (Some(lifetime), Some(key)) = (expiry::lifetime(request), request.key) else { return false };
         let token = self.settings.token(key);
-        let replicas: SmallVec<[PeerId; 8]> = self.topology.owners(token).map(|(_, _, owner)| owner).collect();
+        let replicas: SmallVec<PeerId, 8> = self.topology.owners(token).map(|(_, _, owner)| owner).collect();
         if replicas.len() < 2 {
             return false;
         }

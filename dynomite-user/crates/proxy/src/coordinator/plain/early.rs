@@ -36,7 +36,7 @@ const EARLY_MAX: usize = 8192;
 pub(crate) struct RemovalCheck {
     /// 0: the command removes nothing.
     expected: i64,
-    early: SmallVec<[Target; 2]>,
+    early: SmallVec<Target, 2>,
     /// See `EarlyReplay::acknowledged`.
     acknowledged: Vec<Vec<u8>>,
 }

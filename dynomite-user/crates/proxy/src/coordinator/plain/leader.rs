@@ -42,12 +42,12 @@ pub(crate) struct LeaderRequest {
     client: ClientId,
     level: ConsistencyLevel,
     /// Possible leaders. The next one is used if nothing could be sent to the previous one.
-    candidates: SmallVec<[Target; 4]>,
+    candidates: SmallVec<Target, 4>,
     tried: usize,
     /// The leader's reply, which the client gets.
     reply: Vec<u8>,
     /// Replicas that have not answered, but may execute the command yet. They do not get its effects as well.
-    in_doubt: SmallVec<[PeerId; 2]>,
+    in_doubt: SmallVec<PeerId, 2>,
     /// The client waits until there is something for it: see `clients::blocking`.
     is_blocking: bool,
     /// That command was sent as a transaction, in which it does not block: see `wait_at`.
@@ -63,7 +63,7 @@ impl LeaderRequest {
         frame: Vec<u8>,
         client: ClientId,
         level: ConsistencyLevel,
-        candidates: SmallVec<[Target; 4]>,
+        candidates: SmallVec<Target, 4>,
     ) -> LeaderRequest {
         LeaderRequest {
             frame,
@@ -83,7 +83,7 @@ impl LeaderRequest {
     }
 
     /// The client will not wait any more where it does. It goes on at the first of these replicas.
-    pub fn move_to(&mut self, candidates: SmallVec<[Target; 4]>) {
+    pub fn move_to(&mut self, candidates: SmallVec<Target, 4>) {
         let current = self.candidates.get(self.tried.wrapping_sub(1)).copied();
         let others = candidates.into_iter().filter(|target| Some(target.peer) != current.map(|current| current.peer));
         self.candidates = current.into_iter().chain(others).collect();
@@ -100,7 +100,7 @@ impl LeaderRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AtLeader {
     verb: Verb,
-    tokens: SmallVec<[u32; 2]>,
+    tokens: SmallVec<u32, 2>,
 }
 
 impl AtLeader {
@@ -174,7 +174,7 @@ impl Coordinator {
         plan: &Plan,
         token: Token,
         effects: &impl Effects,
-    ) -> SmallVec<[Target; 4]> {
+    ) -> SmallVec<Target, 4> {
         if let Some(state) = client_mut(&mut self.clients, client) {
             state.at_leader.push(AtLeader::of(request, &self.settings));
         }
@@ -186,10 +186,10 @@ impl Coordinator {
     /// answer. Keys with the same owners have the same leader, so it can execute transactions with several of them.
     pub(crate) fn candidates(
         &self,
-        mut candidates: SmallVec<[Target; 4]>,
+        mut candidates: SmallVec<Target, 4>,
         token: Token,
         effects: &impl Effects,
-    ) -> SmallVec<[Target; 4]> {
+    ) -> SmallVec<Target, 4> {
         snitch::sort_leaders(&self.topology, token, &mut candidates, |target| target.peer);
         // A replica that is only slow goes on leading: nodes that disagree about that would give an element to two clients. One that is not
         // read may lack what was written before (`healing::absence`).
@@ -323,7 +323,7 @@ impl Coordinator {
         let (in_doubt, mut decoder) = (led.in_doubt.clone(), Decoder::default());
         let Some(request) = decoded(frame, &mut decoder) else { return };
         // Where one reply is sufficient, the client already has it.
-        let parent = Some(parent).filter(|_| level != ConsistencyLevel::DcOne);
+        let parent = (level != ConsistencyLevel::DcOne).then_some(parent);
         let context = self.fragment_context(parent, FIRST as usize + 1, client, level);
         let context = RequestContext { executed: Some(Executed { by: leader, vote, in_doubt: &in_doubt }), ..context };
         let token = self.routing_token(&request);
@@ -358,9 +358,9 @@ impl Coordinator {
             Routing::Stateful(Stateful::Exec) => find(transaction::NAME.as_bytes()).map(|command| command.verb),
             _ if is_open => return false,
             // SET, which the leader does not execute first, must not overtake SET with NX either.
-            _ => Some(request.command.verb).filter(|_| replay::may_follow_at_once(request)),
+            _ => replay::may_follow_at_once(request).then_some(request.command.verb),
         };
-        let tokens: SmallVec<[u32; 4]> = request.keys().map(|key| self.settings.token(key).0).collect();
+        let tokens: SmallVec<u32, 4> = request.keys().map(|key| self.settings.token(key).0).collect();
         // A script without keys may use any.
         let concerns = |one: &&AtLeader| {
             tokens.is_empty() || one.tokens.is_empty() || one.tokens.iter().any(|token| tokens.contains(token))

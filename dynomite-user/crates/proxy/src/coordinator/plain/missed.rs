@@ -15,7 +15,7 @@ pub(crate) struct Applied {
     /// A replica has applied it.
     by_any: bool,
     /// Targets, by their numbers, whose datastore answered with an error while no replica had applied it yet.
-    errors: SmallVec<[u8; 4]>,
+    errors: SmallVec<u8, 4>,
 }
 
 impl Applied {

@@ -165,7 +165,7 @@ mod tests {
 
         let mut recorder = Recorder::default();
         coordinator.on_wake(Moment(0), &mut recorder);
-        assert!(recorder.resumed.is_empty());
+        assert_eq!(recorder.resumed, [] as [u32; 0]);
         assert_eq!(coordinator.wakes_at().map(|at| at <= Moment(0) + Duration::from_millis(100)), Some(true));
         coordinator.on_wake(Moment(0) + Duration::from_millis(100), &mut recorder);
         assert_eq!(recorder.resumed, [CLIENT.0]);

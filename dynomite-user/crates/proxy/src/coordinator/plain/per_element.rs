@@ -34,7 +34,7 @@ fn same_time<const TOLERANCE: u64>(one: &[u8], other: &[u8]) -> bool {
 /// arrays of one length.
 pub fn majority(answers: &[&[u8]], quorum: usize, safe: bool) -> Option<Vec<u8>> {
     let (first, others) = answers.split_first()?;
-    let mut elements: SmallVec<[ScalarElements<'_>; 8]> = SmallVec::new();
+    let mut elements: SmallVec<ScalarElements<'_>, 8> = SmallVec::new();
     for answer in answers {
         elements.push(ScalarElements::of(answer)?);
     }
@@ -45,7 +45,7 @@ pub fn majority(answers: &[&[u8]], quorum: usize, safe: bool) -> Option<Vec<u8>>
     let mut joined = Vec::with_capacity(first.len());
     encode::array_head(count, &mut joined);
     for _ in 0..count {
-        let mut here: SmallVec<[&[u8]; 8]> = SmallVec::new();
+        let mut here: SmallVec<&[u8], 8> = SmallVec::new();
         for answer in &mut elements {
             here.push(answer.next()?);
         }

@@ -11,7 +11,7 @@ use crate::coordinator::effects::Ask;
 use crate::coordinator::run::in_flight::Ticket;
 
 /// The replicas of a range in another datacenter, sorted.
-type Replicas = SmallVec<[PeerId; 4]>;
+type Replicas = SmallVec<PeerId, 4>;
 
 #[derive(Default)]
 pub(crate) struct Failovers(HashMap<Replicas, Failover>);

@@ -84,7 +84,7 @@ pub struct Plan {
     /// Nearest first. Eight fit without an allocation: more than two datacenters of three racks. Targets that vote and
     /// standbys come first and are at most 240, so that one byte is enough to number them. Further copies need no
     /// number.
-    pub targets: SmallVec<[Target; 8]>,
+    pub targets: SmallVec<Target, 8>,
     pub need: Need,
 }
 
@@ -168,7 +168,7 @@ pub(crate) fn owner_sets(
         let query = RouteQuery { kind: Kind::Write, routing: Routing::Normal, token: Some(token) };
         let mut plan = plan(query, topology, level, Origin::Client, settings, health);
         plan.targets.retain(|target| target.role == TargetRole::Vote);
-        if known.insert(plan.targets.iter().map(|target| target.peer).collect::<SmallVec<[PeerId; 8]>>()) {
+        if known.insert(plan.targets.iter().map(|target| target.peer).collect::<SmallVec<PeerId, 8>>()) {
             sets.push(plan);
         }
     }
@@ -186,7 +186,7 @@ fn healthy_first(targets: &mut [Target], health: &dyn Fn(PeerId) -> bool) {
 impl Plan {
     /// A plan with a single target.
     pub fn of(target: Target) -> Plan {
-        Plan { targets: SmallVec::from_slice(&[target]), need: Need::One }
+        Plan { targets: SmallVec::from([target]), need: Need::One }
     }
 
     /// Sends a quorum read first to as many replicas as must agree; the others become standbys. Replicas that will

@@ -213,11 +213,11 @@ impl Flight {
         ticket: Ticket,
         standing: Standing,
         cx: &mut Context<'_, impl Effects>,
-    ) -> Option<SmallVec<[PeerId; 8]>> {
+    ) -> Option<SmallVec<PeerId, 8>> {
         let (fan, _) = self.fan(ticket)?;
         let plan = fan.gather.plan();
         let late = fan.gather.waiting().filter(|number| plan.role_of(usize::from(*number)) == TargetRole::Vote);
-        let late: SmallVec<[PeerId; 8]> = late.map(|number| plan.targets[usize::from(number)].peer).collect();
+        let late: SmallVec<PeerId, 8> = late.map(|number| plan.targets[usize::from(number)].peer).collect();
         late.iter().for_each(|peer| self.suspect(*peer, standing, cx));
         Some(late)
     }
@@ -230,7 +230,7 @@ impl Flight {
         let is_write = *kind == Kind::Write;
         let is_awaited = reply_to.is_awaited();
         let late = fan.gather.waiting().map(|number| (number, fan.gather.plan().targets[usize::from(number)].peer));
-        let late: SmallVec<[(u8, PeerId); 8]> = late.collect();
+        let late: SmallVec<(u8, PeerId), 8> = late.collect();
         for (number, _) in late.iter().filter(|_| is_write) {
             missed::count_target(fan.written(), *number, MissedWrite::timeout, cx.stats, cx.effects);
         }

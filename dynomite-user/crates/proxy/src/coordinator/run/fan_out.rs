@@ -35,7 +35,7 @@ pub(crate) struct FanOut {
     pub frame: Vec<u8>,
     for_c: FrameForC,
     /// Numbers of the targets whose replies must be unwrapped.
-    enveloped: SmallVec<[u8; 4]>,
+    enveloped: SmallVec<u8, 4>,
     expect: Expect,
     pub lane: u32,
     pub level: ConsistencyLevel,
@@ -308,7 +308,7 @@ impl FanOut {
 pub(crate) struct PriorExecution {
     pub by: u8,
     pub vote: Vec<u8>,
-    pub in_doubt: SmallVec<[u8; 2]>,
+    pub in_doubt: SmallVec<u8, 2>,
 }
 
 /// Only targets whose reply counts are numbered. Further copies have this number.
@@ -340,7 +340,7 @@ impl Flight {
         };
         let kind = *kind;
         let executed = fan.executed.take();
-        let mut failed: SmallVec<[(bool, u8, Fault); 4]> = SmallVec::new();
+        let mut failed: SmallVec<(bool, u8, Fault), 4> = SmallVec::new();
         for at in 0..fan.gather.plan().targets.len() {
             let target = fan.gather.plan().targets[at];
             let number = u8::try_from(at).unwrap_or(NOBODY);

@@ -66,9 +66,9 @@ pub enum WinningReply {
 #[derive(Debug)]
 pub struct Gather {
     plan: Plan,
-    votes: SmallVec<[Vote; 8]>,
+    votes: SmallVec<Vote, 8>,
     /// All different replies in the order of their arrival.
-    kept: SmallVec<[StoredReply; 2]>,
+    kept: SmallVec<StoredReply, 2>,
     bytes: Vec<u8>,
     comparison: Comparison,
     decision: GatherState,
@@ -77,7 +77,7 @@ pub struct Gather {
     /// `Need::One`: any answer will do, not only the first target's.
     takes_any: bool,
     /// Targets that count as failed only because they are slow.
-    slow: SmallVec<[u8; 8]>,
+    slow: SmallVec<u8, 8>,
     leaders: Leaders,
 }
 
@@ -429,7 +429,7 @@ impl Gather {
             Need::Quorum | Need::SafeQuorum => {
                 let (mut winner, mut all_agreed) = (None, true);
                 let mut is_pending = false;
-                for datacenter in self.datacenters().collect::<SmallVec<[u8; 8]>>() {
+                for datacenter in self.datacenters().collect::<SmallVec<u8, 8>>() {
                     match self.settle(datacenter) {
                         DatacenterResult::Won { kept, agreed } => {
                             let is_said = |kept: &u8| !self.votes.contains(&Vote::Overtaken(*kept));
@@ -484,7 +484,7 @@ impl Gather {
         let joined = {
             let here = |at: u8| self.plan.targets[usize::from(at)].datacenter == datacenter;
             let good = self.answers().filter(|(at, reply)| here(*at) && !reply.is_error);
-            let answers: SmallVec<[&[u8]; 8]> = good.map(|(_, reply)| reply.frame).collect();
+            let answers: SmallVec<&[u8], 8> = good.map(|(_, reply)| reply.frame).collect();
             per_element::majority(&answers, quorum, safe)
         };
         let Some(joined) = joined else {
@@ -538,7 +538,7 @@ impl Gather {
         datacenter: u8,
         count: &VoteCount,
     ) -> Option<u8> {
-        let mut kept: SmallVec<[u8; 8]> = SmallVec::new();
+        let mut kept: SmallVec<u8, 8> = SmallVec::new();
         for (vote, target) in self.votes.iter().zip(&self.plan.targets) {
             match *vote {
                 Vote::Answered(at) if target.datacenter == datacenter && !self.kept[usize::from(at)].is_error => {
@@ -547,7 +547,7 @@ impl Gather {
                 _ => {}
             }
         }
-        let frames: SmallVec<[&[u8]; 8]> = kept.iter().map(|at| self.reply(*at).frame).collect();
+        let frames: SmallVec<&[u8], 8> = kept.iter().map(|at| self.reply(*at).frame).collect();
         // `SafeQuorum` accepts only what a majority has.
         let last = count.pending == 0 && self.plan.need == Need::Quorum;
         newest(&frames, count.quorum(), last).map(|at| kept[at])

@@ -124,7 +124,7 @@ pub(crate) enum Work {
         peer: PeerId,
         lane: u32,
         /// Those of a write's keys, for a pause of writes. Empty if they are not known.
-        tokens: SmallVec<[Token; 4]>,
+        tokens: SmallVec<Token, 4>,
     },
     /// Several requests for one target, or for the log's writer. `reply_to` is that of the first position.
     Series {

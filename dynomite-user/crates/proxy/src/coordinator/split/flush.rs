@@ -24,9 +24,9 @@ use crate::coordinator::{Coordinator, Requester};
 pub(crate) struct Flush {
     sets: Vec<Gather>,
     /// The nodes that are asked.
-    fragments: SmallVec<[route::Target; 8]>,
+    fragments: SmallVec<route::Target, 8>,
     /// For each fragment: the sets in which its node votes, and the node's number there.
-    votes: Vec<SmallVec<[(u32, u8); 2]>>,
+    votes: Vec<SmallVec<(u32, u8), 2>>,
     /// The fragments that have ended and were not looked at for hints yet. `None`: the node has executed it.
     results: Vec<(u32, Option<Fault>)>,
     /// The client has its reply.
@@ -47,7 +47,7 @@ pub(crate) struct Flush {
 
 impl Flush {
     /// `fragments` are the nodes that are asked. Each plan is a set of some of them.
-    fn new(fragments: SmallVec<[route::Target; 8]>, plans: Vec<route::Plan>, level: ConsistencyLevel) -> Flush {
+    fn new(fragments: SmallVec<route::Target, 8>, plans: Vec<route::Plan>, level: ConsistencyLevel) -> Flush {
         let mut votes = vec![SmallVec::new(); fragments.len()];
         for (set, plan) in plans.iter().enumerate() {
             for (at, target) in plan.targets.iter().enumerate() {

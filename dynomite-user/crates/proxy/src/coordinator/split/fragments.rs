@@ -65,7 +65,7 @@ impl Coordinator {
         &mut self,
         client: ClientId,
         request: &Request<'_>,
-        groups: SmallVec<[u32; 16]>,
+        groups: SmallVec<u32, 16>,
         now: Moment,
         effects: &mut impl Effects,
     ) {

@@ -38,7 +38,7 @@ pub(crate) struct OwnerScan {
     /// The node that is asked for each share.
     shares: Vec<Share>,
     /// Racks that cannot answer: an owner failed there, and so did every replacement.
-    exhausted: SmallVec<[RackIndex; 4]>,
+    exhausted: SmallVec<RackIndex, 4>,
     yields: ScanMerge,
     frame: Arc<[u8]>,
     command: &'static Command,
@@ -59,7 +59,7 @@ struct Share {
     place: RackIndex,
     /// The owner's number in that rack.
     owner: usize,
-    failed: SmallVec<[RackIndex; 4]>,
+    failed: SmallVec<RackIndex, 4>,
     step: Step,
 }
 
@@ -188,7 +188,7 @@ impl OwnerScan {
         share.failed.push(place);
         let failed = share.failed.clone();
         let others = self.racks.iter().copied().filter(|other| !failed.contains(other));
-        let mut alike: SmallVec<[RackIndex; 4]> = others.filter(|other| self.is_cut_alike(place, *other)).collect();
+        let mut alike: SmallVec<RackIndex, 4> = others.filter(|other| self.is_cut_alike(place, *other)).collect();
         alike.sort_by_key(|other| !self.owners(*other).get(owner).is_some_and(|owner| health(*owner)));
         if let Some(other) = alike.first() {
             self.shares[fragment].place = *other;

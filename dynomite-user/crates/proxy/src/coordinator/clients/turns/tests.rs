@@ -107,7 +107,7 @@ fn a_read_that_has_waited_takes_its_turn_although_the_replies_have_become_short(
 fn a_timeout_beside_good_replies_fails_no_waiting_client() {
     let mut node = node("a/r1:0");
     send(&mut node, 0..100, "smembers k");
-    assert!(answer(&mut node, 0..4, 900).is_empty());
+    assert_eq!(answer(&mut node, 0..4, 900), [] as [u32; 0]);
     node.at(1000);
     assert_eq!(node.recorder.resumed, [8, 9]);
 }

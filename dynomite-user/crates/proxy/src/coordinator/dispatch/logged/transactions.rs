@@ -22,7 +22,8 @@ impl Coordinator {
         now: Moment,
     ) {
         let Some(state) = client_mut(&mut self.clients, client) else { return };
-        let guards = Some(std::mem::take(&mut state.logged.guards)).filter(|_| is_watched).unwrap_or_default();
+        let guards = std::mem::take(&mut state.logged.guards);
+        let guards = if is_watched { guards } else { Default::default() };
         let token = transaction.token.or(is_watched.then_some(state.watched));
         let (frames, mut shapes) = transaction.into_frames();
         shapes.retain(|_| state.session.version() == Version::Resp3);

@@ -252,7 +252,7 @@ fn needed_repair(fan: &mut FanOut) -> Option<NeededRepair> {
         return Some(NeededRepair::Recheck(recheck));
     }
     let script_call = ScriptCall::new(repair.script_call.call.with_more());
-    let targets = SmallVec::from_slice(&[(source, Ask::Execute)]);
+    let targets = SmallVec::from([(source, Ask::Execute)]);
     Some(NeededRepair::Repair(BackgroundTask {
         script_call,
         purpose: TaskPurpose::Fetch { behind, recheck },

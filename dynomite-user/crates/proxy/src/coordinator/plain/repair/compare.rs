@@ -16,7 +16,7 @@ use crate::coordinator::run::gather::Gather;
 /// Chooses one of the replies to a read; called by `Gather`. Returns `None` if their times do not decide, or not before
 /// more replies arrive. With `last`, no more replies will arrive.
 pub fn newest(answers: &[&[u8]], quorum: usize, last: bool) -> Option<usize> {
-    let known: SmallVec<[(usize, TimedValue<'_>); 8]> = answers
+    let known: SmallVec<(usize, TimedValue<'_>), 8> = answers
         .iter()
         .enumerate()
         .filter_map(|(at, answer)| Some((at, TimedValue::of(answer).filter(|held| held.status != KeyStatus::Unknown)?)))
@@ -76,7 +76,7 @@ pub struct Lagging {
 
 /// Compares all replies so far, from all datacenters. `repaired` contains the numbers of replicas that were already
 /// sent the value with that time; new ones are added.
-pub fn behind(gather: &Gather, repaired: &mut SmallVec<[(u8, u64); 4]>) -> Option<StaleReplicas> {
+pub fn behind(gather: &Gather, repaired: &mut SmallVec<(u8, u64), 4>) -> Option<StaleReplicas> {
     let answers = ValidReplies::of(gather);
     let ValidReplies { numbers, frames, .. } = &answers;
     if frames.iter().all(|frame| is_same(frame, frames[0])) {
@@ -113,8 +113,8 @@ pub fn behind(gather: &Gather, repaired: &mut SmallVec<[(u8, u64); 4]>) -> Optio
 struct ValidReplies<'a> {
     targets: &'a [Target],
     /// The number of the target that sent each reply.
-    numbers: SmallVec<[u8; 8]>,
-    frames: SmallVec<[&'a [u8]; 8]>,
+    numbers: SmallVec<u8, 8>,
+    frames: SmallVec<&'a [u8], 8>,
 }
 
 impl<'a> ValidReplies<'a> {

@@ -48,18 +48,18 @@ pub(crate) struct Repair {
     /// The node reads the key again on its own account.
     is_recheck: bool,
     /// Replicas, by their numbers, that were sent the value of this time.
-    repaired: SmallVec<[(u8, u64); 4]>,
+    repaired: SmallVec<(u8, u64), 4>,
 }
 
 /// The tokens of the request's keys. A write of several keys has one time.
-type Tokens = SmallVec<[u32; 2]>;
+type Tokens = SmallVec<u32, 2>;
 
 /// A script call, by its digest and with its text.
 struct ScriptCall {
     call: Call,
     text: Vec<u8>,
     /// Replicas, by their numbers, that do not have the script.
-    unknown_to: SmallVec<[u8; 4]>,
+    unknown_to: SmallVec<u8, 4>,
 }
 
 /// Attempts for a write that replicas skip because another node's write has a later time.
@@ -69,7 +69,7 @@ const TRIES_MAX: u8 = 4;
 pub(crate) struct BackgroundTask {
     script_call: ScriptCall,
     purpose: TaskPurpose,
-    targets: SmallVec<[(PeerId, Ask); 4]>,
+    targets: SmallVec<(PeerId, Ask), 4>,
     lane: u32,
     missing: usize,
 }

@@ -21,7 +21,7 @@ use super::{Comparison, DatacenterResult, Gather, Vote, VoteCount};
 #[derive(Clone, Debug, Default)]
 pub struct Leaders {
     /// Numbers of targets, the leader first, then those that lead in its absence. Empty: replies are only compared.
-    pub numbers: SmallVec<[u8; 4]>,
+    pub numbers: SmallVec<u8, 4>,
     /// No other reply is taken as long as the leader's may come.
     pub is_awaited: bool,
 }

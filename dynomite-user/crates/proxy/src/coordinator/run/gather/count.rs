@@ -58,7 +58,7 @@ impl Gather {
 
     pub(super) fn count(&self, datacenter: u8) -> VoteCount {
         let mut count = VoteCount::default();
-        let mut votes: SmallVec<[usize; 8]> = smallvec::smallvec![0; self.kept.len()];
+        let mut votes: SmallVec<usize, 8> = self.kept.iter().map(|_| 0).collect();
         let (mut overtaken, mut overtaken_kept) = (0, 0);
         for (at, target) in self.plan.targets.iter().enumerate() {
             let counts = if self.plan.need == Need::One { true } else { target.datacenter == datacenter };

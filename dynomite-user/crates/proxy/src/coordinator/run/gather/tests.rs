@@ -168,7 +168,7 @@ fn replicas_that_count_differently_have_all_executed_the_write() {
         for level in [Need::Quorum, Need::SafeQuorum] {
             let words: Vec<_> = script.split_whitespace().collect();
             let (mut scene, events) = scene(level, &words);
-            scene.gather = scene.gather.with_leaders(Leaders { numbers: SmallVec::from_slice(&[1, 0]), is_awaited });
+            scene.gather = scene.gather.with_leaders(Leaders { numbers: SmallVec::from([1, 0]), is_awaited });
             let said = events.iter().map(|event| {
                 let (outcome, frame) = scene.step(event);
                 scene.say(outcome, &frame)
