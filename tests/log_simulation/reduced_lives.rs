@@ -1,9 +1,9 @@
-//! Keys with deadlines that two datacenters write during a partition, whose entries are only in the files when it ends.
+//! Keys with deadlines that two datacenters write during a partition, whose entries have left the memory when it ends.
 
 use dynomite_tests::resp::words;
 
 use crate::histories::QUORUM;
-use crate::outages::{LARGE_DISK, counts, cut, lost, read, start};
+use crate::outages::{LARGE_DISK, SMALL_DISK, counts, cut, lost, overflow, read, start};
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
@@ -105,4 +105,32 @@ fn an_extension_keeps_the_fields_of_both_datacenters() {
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// One side writes `n` and gives it a short TTL, sends `line`, and extends the TTL. The other side then increments `n`, and
+/// overflows without files. Returns the value, the deadline's distance from the extension, and the number of lost entries.
+fn after_late_extension(line: &str) -> (String, i64, u64) {
+    let mut world = start(&[1, 1], SMALL_DISK);
+    cut(&mut world, 1);
+    let extension = world.wall_millis(1).cast_signed() + 1_000_000;
+    for line in ["INCR n", "PEXPIRE n 3000", line, &format!("PEXPIREAT n {extension}")] {
+        assert!(!ask(&mut world, 1, 1, line).starts_with('-'));
+    }
+    assert_eq!(ask(&mut world, 0, 0, "INCRBY n 10"), ":10\r\n");
+    overflow(&mut world, 0);
+    world.cuts.clear();
+    keys(&mut world);
+    let deadline: i64 = ask(&mut world, 0, 0, "PEXPIRETIME n").trim_matches([':', '\r', '\n']).parse().unwrap();
+    (read(&mut world, "GET n"), deadline - extension, lost(&world))
+}
+
+#[test]
+fn a_deadline_that_was_extended_in_time_does_not_end_the_reduced_updates_of_its_key() {
+    assert_eq!(after_late_extension("INCR n"), ("12".into(), 0, 0));
+}
+
+#[test]
+fn a_key_that_was_kept_alive_gets_its_deadline_from_an_extension_that_is_left_out() {
+    // The overwrite cannot be merged with the reduced increment, so the key keeps its value and skips the further effects.
+    assert_eq!(after_late_extension("SET n 5 KEEPTTL"), ("11".into(), 0, 1));
 }

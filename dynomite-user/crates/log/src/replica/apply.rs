@@ -142,6 +142,9 @@ impl Applier<'_> {
             let is_replaced = self.is_replaced_later(entry, &effect, cx);
             let Some(dropped) = self.screen(entry, dropped, &effect, cx) else {
                 sources.iter().for_each(|source| self.end_source((entry, is_concurrent), source, flight, cx));
+                if !is_replaced {
+                    flight.end_far_deadline(&effect.key, effect.head, cx);
+                }
                 continue;
             };
             // Writes that are concurrent with this one have left the memory.
@@ -167,7 +170,7 @@ impl Applier<'_> {
                     copies.push(Restore { deadline, restore: effect, trouble: None, extended_to: None });
                 }
                 kind => {
-                    let (key, extension) = (effect.key.clone(), effect.extension());
+                    let (key, head, extension) = (effect.key.clone(), effect.head, effect.extension());
                     // The effect overwrites the key, or creates it. The probe shows if this datastore has it all the same.
                     let meets_unlogged = self.state.identity.may_have_newer(&key);
                     let is_creation = effect.head.probe == ABSENT && kind != Kind::FieldProbe && !meets_unlogged;
@@ -185,13 +188,16 @@ impl Applier<'_> {
                     }
                     // If concurrent writes have expired here, the next probe must find no key, so that another replica gives them.
                     let hides_expiry = merged.setting.has_ended && kind == Kind::Deadline && self.streams.is_new(entry);
-                    // A merge with dropped writes may leave the replacing effect out, and the key would keep the far deadline.
                     if is_replaced
                         && !hides_expiry
-                        && !meets_dropped
+                        && dropped != Dropped::Unknown
                         && let [(only, _)] = &mut merged.effects[..]
                     {
                         only.command = with_far_deadline(&only.command);
+                    }
+                    // The merge has left the effect out, because it lacks the reduced updates.
+                    if merged.need.is_some() && merged.effects.is_empty() && !is_replaced {
+                        flight.end_far_deadline(&key, head, cx);
                     }
                     cx.counts.conflicts += u64::from(merged.setting.is_concurrent);
                     // The datastore has writes that the origin has not seen, and whose entries are gone.

@@ -2,9 +2,13 @@
 
 use bytes::Bytes;
 
+use super::FAR;
 use super::steps::Step;
 use crate::merge::Ending;
+use crate::merge::probes::may_have_expired;
+use crate::model::effect::{Head, Kind};
 use crate::replica::batches::flight::Flight;
+use crate::transport::view::View;
 
 /// During an update, this deadline marks a key that has existed without one.
 const MARK: &[u8] = b"9000000000001";
@@ -24,6 +28,26 @@ impl Flight {
         let stays: &[u8] = if let Ending::Inherited(_) = ending { b"1" } else { b"0" };
         self.batch.push_ended([bare, MARK, deadline.as_bytes(), stays]);
         self.steps.push(Step::Effect { key: key.clone(), is_concurrent: false, overwrites: false });
+    }
+
+    /// Follows a change of the deadline that is left out. A key that `Replay` has kept alive for it gets its deadline all the
+    /// same, because it would otherwise never expire.
+    pub fn end_far_deadline(&mut self, key: &Bytes, change: Head, view: &View) {
+        if change.kind != Kind::Deadline
+            || view.settings.has_memcached()
+            || !may_have_expired(change.probe, view.wall_micros / 1000)
+        {
+            return;
+        }
+        let far = FAR.to_string();
+        let ending = change.deadline.map_or(Ending::Possible(FAR.cast_unsigned()), Ending::Inherited);
+        // Without its far deadline, the key counts as one that an update has created.
+        self.push_insertions_of(key);
+        self.within_life(key, Some(ending), |flight| {
+            let bare = flight.batch.select_for(key);
+            flight.batch.push_ended([bare, far.as_bytes(), far.as_bytes(), b"1"]);
+            flight.steps.push(Step::Ignored);
+        });
     }
 
     fn push_first_deadline(&mut self, key: &[u8], deadline: &[u8]) {
