@@ -22,7 +22,7 @@ use crate::{children, shell, test};
 
 #[derive(clap::Args, Default)]
 pub struct Args {
-    /// Only these kernels (`5.10`, `6.1`, `6.12`, `6.1.196`, `6.1.197`)
+    /// Only these kernels (`5.10`, `6.1`, `6.12`, `6.1.196`, `6.1.197`, `6.12.124`)
     kernels: Vec<String>,
     /// Only tests whose names contain one of these texts
     #[arg(long)]
@@ -61,6 +61,12 @@ const DEFECTIVE: &[Kernel] = &[
     // `tcp_bpf_sendmsg` adds up the results of `sk_msg_memcopy_from_iter`, which here returns only the size of its last piece.
     Kernel { name: "6.1.196", package: "linux-image-6.1.0-60-cloud-amd64", release: None, lacks: "bytes as written" },
     Kernel { name: "6.1.197", package: "linux-image-6.1.0-61-cloud-amd64", release: None, lacks: "bytes as written" },
+    Kernel {
+        name: "6.12.124",
+        package: "linux-image-6.12.124+deb12-cloud-amd64",
+        release: None,
+        lacks: "bytes as written",
+    },
 ];
 const REFUSAL_TEST: &str = "without::large_values_are_intact_whatever_the_self_test_finds";
 
