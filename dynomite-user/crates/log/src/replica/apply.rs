@@ -142,7 +142,7 @@ impl Applier<'_> {
             let is_replaced = self.is_replaced_later(entry, &effect, cx);
             let Some(dropped) = self.screen(entry, dropped, &effect, cx) else {
                 sources.iter().for_each(|source| self.end_source((entry, is_concurrent), source, flight, cx));
-                if !is_replaced {
+                if !is_replaced && concerns(entry, &effect, cx) && is_served(&effect, cx) {
                     flight.end_far_deadline(&effect.key, effect.head, cx);
                 }
                 continue;
