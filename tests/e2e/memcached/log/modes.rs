@@ -21,6 +21,16 @@ fn until_plain(cluster: &Cluster) {
     cluster.until_connected();
 }
 
+/// Writes the items through the second node of a plain cluster, and waits until every replica has them for good. A worker may
+/// reconnect later than its node, and the hints for its writes would pass a later change of one memcached on to another one.
+fn fill_plain_replicas(cluster: &Cluster) {
+    fill(&mut cluster.client(1), KEYS, "v");
+    for mut datastore in cluster.datastores() {
+        until("the replica has all items", || count_with(&mut datastore, KEYS, "v") == KEYS);
+    }
+    until("no hint is left", || cluster.members[1].node.get("/v1/hints").contains("[]"));
+}
+
 #[test]
 fn a_cluster_leaves_the_log_and_returns_under_load_and_its_older_items_become_equal() {
     let Some(mut cluster) = three_racks(1, "dc_quorum") else { return };
@@ -30,9 +40,8 @@ fn a_cluster_leaves_the_log_and_returns_under_load_and_its_older_items_become_eq
     let (mut client, mut datastores) = (cluster.client(1), cluster.datastores());
     assert_eq!(count_with(&mut client, KEYS, "first"), KEYS);
     assert!(client.memcache("cas k1 0 0 1 1\r\nx").contains("without the log"));
-    fill(&mut client, KEYS, "v");
+    fill_plain_replicas(&cluster);
     for (at, datastore) in datastores.iter_mut().enumerate() {
-        until("the replica has all items", || count_with(datastore, KEYS, "v") == KEYS);
         ask_all(
             datastore,
             [format!("ms k{at} 1\r\nx"), format!("md k1{at}"), format!("ms deleted{at} 0\r\n")].into_iter(),
@@ -63,7 +72,7 @@ fn an_unsuited_memcached_keeps_the_cluster_plain_and_is_warmed_after_its_replace
     cluster.members[0].datastore.as_mut().unwrap().restart_with(&["-o", "no_lru_crawler"]);
     (0..3).for_each(|at| restart_with_mode(&mut cluster, at, "auto"));
     until_plain(&cluster);
-    fill(&mut cluster.client(1), KEYS, "v");
+    fill_plain_replicas(&cluster);
     let file = cluster.members[1].node.write_configuration();
     until("the status says why", || run(&file, "admin status", 0).contains("no_lru_crawler"));
     assert!(cluster.members[0].node.get("/v1/datastore").contains("\"memory_bytes_max\":"));
