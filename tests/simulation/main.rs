@@ -222,6 +222,13 @@ mod tests {
         assert!(failures.is_empty(), "{failures:?}");
     }
 
+    /// A comparison runs after a partition, before the two other replicas have copied the writes of the isolated one.
+    #[test]
+    fn a_comparison_undoes_no_write_for_which_the_majority_has_hints() {
+        let Results { failures, .. } = play([900000025].into_iter(), 1, Options::default());
+        assert!(failures.is_empty(), "{failures:?}");
+    }
+
     /// One of a datacenter's two racks is catching up, and the other one is cut off.
     #[test]
     fn a_quorum_read_stays_in_its_datacenter() {

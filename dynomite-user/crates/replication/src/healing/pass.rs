@@ -12,7 +12,7 @@ use dynomite_protocol::{Database, Key};
 use dynomite_ring::{Node, PeerId, Place, Rack, Token, Topology};
 use dynomite_state::{Missed, Phase};
 
-use super::catch_up::Digest;
+use super::catch_up::{BatchContext as _, Digest};
 use super::compare::{KeyComparison, command, compare, differ, is_compared, is_missing, shown};
 use super::session::HealingSession;
 use crate::conversation::Conversation;
@@ -257,15 +257,19 @@ impl HealingSession<'_> {
     ) -> Result<(), String> {
         let right = pass.from.map(|rack| rack.nodes(topology));
         // A key that several nodes have is found several times.
-        let new: Vec<&Key> = keys.iter().filter(|key| !found.differing.contains(*key)).collect();
+        let new: Vec<Key> = keys.difference(&found.differing).cloned().collect();
+        let uses_hints = !new.is_empty() && right.is_none() && !pass.restores;
+        let stale = if uses_hints { self.batch(&[]).behind(&new)? } else { Vec::new() };
+        let exact = stale.iter().filter(|one| !one.at.is_of_any_key());
+        let hinted: BTreeSet<_> = exact.map(|one| (one.key, one.replica)).collect();
         let replicas: Vec<_> = new.iter().map(|key| in_order(topology, self.environment.token(key))).collect();
         let mut asked = BTreeMap::<PeerId, Vec<Key>>::new();
         for (key, replicas) in new.iter().zip(&replicas) {
-            replicas.iter().for_each(|peer| asked.entry(*peer).or_default().push((*key).clone()));
+            replicas.iter().for_each(|peer| asked.entry(*peer).or_default().push(key.clone()));
         }
         let ask = |(peer, keys): (PeerId, Vec<Key>)| Some((peer, self.digests(peer, &keys).ok()?.into_iter()));
         let mut digests: BTreeMap<_, _> = asked.into_iter().filter_map(ask).collect();
-        for (key, replicas) in new.into_iter().zip(replicas) {
+        for (at, (key, replicas)) in new.iter().zip(replicas).enumerate() {
             let held: Vec<Option<Digest>> = replicas.iter().map(|peer| digests.get_mut(peer)?.next()).collect();
             let datacenter = |peer| topology.node(peer).map_or("", |node| &*node.datacenter);
             let held: Vec<_> =
@@ -279,6 +283,9 @@ impl HealingSession<'_> {
                 }
                 comparison => comparison,
             };
+            // A majority that is known to have missed writes must not overrule the replica from which it will get them.
+            let may_be_right = |one: usize| !hinted.contains(&(at, replicas[one]));
+            let has_source = |behind: &[usize]| (0..held.len()).any(|one| !behind.contains(&one) && may_be_right(one));
             match comparison {
                 KeyComparison::Equal => continue,
                 KeyComparison::Undecided if pass.restores && own.is_some_and(is_missing) => {
@@ -295,7 +302,7 @@ impl HealingSession<'_> {
                         );
                     }
                 }
-                KeyComparison::Behind(behind) if !pass.is_dry => {
+                KeyComparison::Behind(behind) if !pass.is_dry && has_source(&behind) => {
                     let nodes = behind.iter().filter_map(|number| topology.node(replicas[*number]));
                     add_hints(self.environment, key, nodes);
                 }

@@ -282,15 +282,10 @@ impl<'a> HealingSession<'a> {
         view.is_up && view.is_normal || self.unread_sources.contains(&peer)
     }
 
-    fn batch(&mut self, keys: &[Key]) -> Batch<'_> {
+    pub(super) fn batch(&mut self, keys: &[Key]) -> Batch<'_> {
         let environment = self.environment;
-        let mut readable: Vec<_> = self
-            .members
-            .iter()
-            .chain(&self.c_sources)
-            .map(|member| member.peer)
-            .filter(|peer| self.is_source(*peer))
-            .collect();
+        let reached = self.members.iter().chain(&self.c_sources).map(|member| member.peer);
+        let mut readable: Vec<_> = reached.filter(|peer| self.is_source(*peer)).collect();
         let target = match &mut self.c_node {
             Some((peer, node)) => CopyTarget::Other(*peer, node),
             None => CopyTarget::Own,
@@ -303,15 +298,8 @@ impl<'a> HealingSession<'a> {
             scope,
             limit: pause_limit(self.round_trip),
         };
-        Batch::new(
-            environment,
-            pause,
-            readable,
-            &self.doubtful,
-            [&mut self.members, &mut self.c_sources],
-            &mut self.own,
-            target,
-        )
+        let nodes = [&mut self.members[..], &mut self.c_sources[..]];
+        Batch::new(environment, pause, readable, &self.doubtful, nodes, &mut self.own, target)
     }
 
     /// Returns some keys for which there are hints, here or at another node.
