@@ -191,6 +191,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     // A leader hands over while it holds the reply to a repeated write.
     (STABLE_FAULTS + WITH_DATABASES + FIRST_WITH_CHANGES + 720_000_400, &[], &[]),
     (STABLE + FIRST_WITH_CHANGES + 9, &[JoinEverywhere, DiskLost, Kill, Isolate, Start], &[Branch::UnknownHolder]),
+    // A replica evicts a key of which it owes the image, between the requests of the two other replicas.
+    (STABLE + 3_210_007_296, &[], &[]),
     (STABLE + 1_610_000_003, &[], &[Branch::SilentSource]),
     (STABLE + 1, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
 ];

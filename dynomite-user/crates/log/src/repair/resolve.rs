@@ -155,11 +155,10 @@ pub fn resolve(local: &Local, evidence: Evidence) -> Resolution {
 fn resolve_offer(local: &Local, remote: Remote) -> Resolution {
     let own = local.causes.trouble();
     let lacks = own == Some(Trouble::Lacks);
-    // The sender may have evicted a key that has got the extension, and a third replica may have kept it.
-    if lacks
-        && local.extension.is_some_and(|extension| extension.is_running)
-        && remote.presence == Presence::Missing(Absence::MaybeEvicted)
-    {
+    // The sender may have evicted a key that has got the extension, or whose image it owes. A third replica may have kept it.
+    let may_exist =
+        local.extension.is_some_and(|extension| extension.is_running) || remote.trouble == Some(Trouble::Differs);
+    if lacks && may_exist && remote.presence == Presence::Missing(Absence::MaybeEvicted) {
         return Resolution::AskNext;
     }
     // An acknowledged write may precede the rolled back one, and exist only in this value.

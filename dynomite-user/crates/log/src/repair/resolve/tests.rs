@@ -161,6 +161,16 @@ fn a_doubtful_absence_deletes_no_key_elsewhere_before_the_other_replicas_are_ask
 }
 
 #[test]
+fn a_replica_that_lacks_writes_takes_no_possible_eviction_from_one_that_owes_an_image() {
+    let missing =
+        |absence| Remote { trouble: Some(Trouble::Differs), presence: Presence::Missing(absence), ..remotes()[0] };
+    let (evicted, deleted) = (missing(Absence::MaybeEvicted), missing(Absence::Deleted));
+    for local in locals().iter().filter(|local| local.causes.trouble() == Some(Trouble::Lacks)) {
+        assert_eq!([takes(local, evicted), takes(local, deleted)], [false, true], "{local:?}");
+    }
+}
+
+#[test]
 fn no_copy_replaces_an_unlogged_write_unread() {
     let remotes = remotes();
     for local in locals().iter().filter(|local| local.uniqueness == Some(Uniqueness::Unlogged)) {
