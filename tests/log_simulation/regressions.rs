@@ -193,6 +193,9 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + FIRST_WITH_CHANGES + 9, &[JoinEverywhere, DiskLost, Kill, Isolate, Start], &[Branch::UnknownHolder]),
     // A replica evicts a key of which it owes the image, between the requests of the two other replicas.
     (STABLE + 3_210_007_296, &[], &[]),
+    // A counter is created again by a clock that is ahead, while slower clocks still have its previous life.
+    (STABLE + 2_710_002_926, &[], &[Branch::OutlivedLife]),
+    (STABLE + 1_910_006_627, &[], &[Branch::OutlivedLife]),
     (STABLE + 1_610_000_003, &[], &[Branch::SilentSource]),
     (STABLE + 1, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
 ];

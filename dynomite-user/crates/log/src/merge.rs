@@ -212,11 +212,21 @@ impl Merged {
     }
 
     /// Adds an overwrite, and behind it the later effects that it would undo.
-    fn overwrite(&mut self, effect: Effect, later: impl Iterator<Item = (Stamp, Effect)>) {
+    fn overwrite(&mut self, effect: Effect, later: impl Iterator<Item = (Stamp, Effect)>, now: u64) {
         let mut deadline = effect.head.deadline;
+        // The same, unless the key has been created again since.
+        let mut end_of_life = deadline;
         self.effects.push((effect, None));
         for (at, later) in later {
-            deadline = if later.head.kind == Kind::Deadline { later.head.deadline } else { deadline };
+            if later.head.kind == Kind::Deadline {
+                deadline = later.head.deadline;
+                end_of_life = deadline;
+            } else if life::is_creation(&later) {
+                if end_of_life.is_some_and(|end| life::is_overdue(end, at, now)) {
+                    self.effects.push((Effect::restoring(&later.key, None), None));
+                }
+                end_of_life = None;
+            }
             let ending = Ending::after_change(&later, at, deadline);
             self.effects.push((later, ending));
         }
@@ -325,7 +335,7 @@ impl History {
             if updates.lacks_later {
                 return Merged { need: Some(Need::Key), ..merged };
             }
-            merged.overwrite(effect, updates.later(stamp));
+            merged.overwrite(effect, updates.later(stamp), now);
             merged.differs = has_expired && merged.effects.len() > 1;
             return merged;
         }
@@ -344,9 +354,13 @@ impl History {
             let later = updates.later(stamp);
             let (next, ended): (Vec<_>, Vec<_>) = later.partition(|(at, later)| life::follows(later, *at, deadline));
             if !ended.iter().any(|(_, later)| later.changes_deadline()) && !next.is_empty() {
-                merged.overwrite(Effect::restoring(&effect.key, None), next.into_iter());
+                merged.overwrite(Effect::restoring(&effect.key, None), next.into_iter(), now);
             }
             return merged;
+        }
+        // The remaining updates of that life are left out from now on, so the applied ones must end, too.
+        if self.lives.is_outlived(entry, &effect, now) {
+            merged.effects.push((Effect::restoring(&effect.key, None), None));
         }
         let ending = self.lives.ending_of(entry, &effect);
         let class = class_of(&effect);
@@ -376,7 +390,7 @@ impl History {
         let overwriters = overwriters_of(&effect);
         let kept = effect.keeping(|element| !has_later(element, overwriters) || !Rule::Skip.holds());
         let Some(effect) = kept.filter(|_| class != Class::Deadline) else {
-            return Merged { is_skipped_creation: effect.head.probe == ABSENT && effect.may_create(), ..merged };
+            return Merged { is_skipped_creation: life::is_creation(&effect), ..merged };
         };
         merged.effects.push((effect.clone(), ending));
         // A change of the functions overwrites a library or all of them, and has the same result when it is repeated.

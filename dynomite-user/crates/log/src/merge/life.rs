@@ -103,6 +103,17 @@ pub fn follows(effect: &Effect, stamp: Stamp, deadline: u64) -> bool {
     stamp.millis() >= deadline && found(effect).is_none_or(|found| found > deadline)
 }
 
+pub fn is_creation(effect: &Effect) -> bool {
+    effect.head.probe == ABSENT && effect.may_create()
+}
+
+/// Returns true if a deadline has passed by this stamp, and not yet by this datastore's slower clock.
+pub fn is_overdue(deadline: u64, stamp: Stamp, now: u64) -> bool {
+    let is_overdue = (now..=stamp.millis().min(now + SKEW_MILLIS)).contains(&deadline) && Rule::Life.holds();
+    Branch::OutlivedLife.record_if(|| is_overdue);
+    is_overdue
+}
+
 /// Returns the deadline that an entry gives the key right behind this update.
 fn set_behind(entry: &Entry, update: &Effect) -> Option<u64> {
     let behind = entry.effects().skip_while(|one| one.command.as_ptr() != update.command.as_ptr()).skip(1);
@@ -163,7 +174,7 @@ impl Lives {
         let (deadline, is_deletion) = (effect.head.deadline, effect.is_deletion());
         let change = Change { stamp, deadline, is_deletion, origin: entry.origin, number: entry.number };
         let is_later = |last: Option<Change>| last.is_none_or(|last| last.stamp <= stamp);
-        let is_creation = effect.head.probe == ABSENT && effect.may_create();
+        let is_creation = is_creation(effect);
         if is_creation {
             self.created = self.created.max(stamp);
         }
@@ -196,6 +207,14 @@ impl Lives {
     /// Returns true if the key has expired by a deadline that this entry has not seen.
     pub fn has_ended_without(&self, entry: &Entry, now: u64) -> bool {
         self.unseen(entry).and_then(|last| last.deadline).is_some_and(|deadline| deadline <= now)
+    }
+
+    /// Returns true if an effect begins the key's next life, while this datastore still has a life that the entry has not seen.
+    pub fn is_outlived(&self, entry: &Entry, effect: &Effect, now: u64) -> bool {
+        // A creation after the last change may have begun a life without that deadline.
+        let last = self.unseen(entry).filter(|last| (self.created..entry.stamp()).contains(&last.stamp));
+        is_creation(effect)
+            && last.and_then(|last| last.deadline).is_some_and(|end| is_overdue(end, entry.stamp(), now))
     }
 
     /// Returns true if the last change of the deadline has removed it, and no new life has begun since.

@@ -1,7 +1,7 @@
 //! Cases of the conflict rules.
 
 use super::History;
-use crate::model::effect::{Effect, Head, Kind};
+use crate::model::effect::{ABSENT, Effect, Head, Kind};
 use crate::model::entry::Entry;
 use crate::model::position::{Origin, Vector};
 
@@ -67,6 +67,37 @@ fn a_later_extension_differs_if_a_concurrent_deadline_of_the_field_has_passed() 
     let mut history = History::default();
     history.add(&earlier, &effect);
     assert_eq!([799, 800].map(|now| history.merge(&later, extended.clone(), now).differs), [false, true]);
+}
+
+/// Returns a write of one counter. Its entry is the first one of an origin, at `millis`.
+fn timed(millis: u64, head: Head, line: &str) -> (Entry, Effect) {
+    let (words, mut effects): (Vec<&[u8]>, _) = (line.split(' ').map(str::as_bytes).collect(), Vec::new());
+    head.write_words(&words, &mut effects);
+    let entry = Entry { micros: 1000 * millis, effects: effects.into(), ..write(millis, head.kind, line).0 };
+    let effect = entry.effects().next().unwrap();
+    (entry, effect)
+}
+
+#[test]
+fn a_creation_after_a_deadline_ends_that_life_where_the_clock_has_not() {
+    let creation = |millis| timed(millis, Head { probe: ABSENT, ..Head::of(Kind::Add) }, "INCRBY key 1");
+    let expiry = Head { probe: -1, deadline: Some(5040), ..Head::of(Kind::Deadline) };
+    let mut history = History::default();
+    for (entry, effect) in [creation(5000), timed(5001, expiry, "PEXPIREAT key 5040")] {
+        history.add(&entry, &effect);
+    }
+    let deletions = |history: &History, (entry, effect): (Entry, Effect), now| {
+        history.merge(&entry, effect, now).effects.iter().filter(|(effect, _)| effect.is_deletion()).count()
+    };
+    // The creation is within the life, the clock is slower, the key has expired by itself, and the stamps are far ahead.
+    for (created, now, expected) in [(5039, 5020, 0), (5040, 5020, 1), (5100, 5041, 0), (5100, 4000, 0)] {
+        assert_eq!(deletions(&history, creation(created), now), expected, "created at {created}, merged at {now}");
+    }
+    let (entry, effect) = creation(5100);
+    history.add(&entry, &effect);
+    assert_eq!(deletions(&history, creation(5101), 5020), 0, "a second creation joins the new life");
+    let overwrite = timed(4990, Head::of(Kind::Overwrite), "SET key 7");
+    assert_eq!(deletions(&history, overwrite, 5020), 1, "the updates behind a late overwrite keep their lives apart");
 }
 
 /// A search through all updates for each member would take minutes.
