@@ -2,7 +2,6 @@
 
 use dynomite_tests::resp::words;
 
-use crate::datastore::OWN_DATABASE;
 use crate::histories::{QUORUM, cluster, isolate, status, values};
 use crate::outages::lost;
 use crate::shards::{ask, keys, replies};
@@ -27,7 +26,7 @@ fn a_datastore_that_is_half_rebuilt_does_not_become_the_source_by_losing_its_mar
         world.nodes[flushed].datastore.ask(&[b"SET", b"k1", b"1"], millis);
         world.run(1500);
         for at in 0..2 {
-            world.flush_datastore(at, Some(OWN_DATABASE));
+            world.flush_markers_twice(at);
         }
         world.run(1500);
         world.cuts.clear();

@@ -5,7 +5,6 @@ use dynomite_log::{Settings, Status, Writer};
 use dynomite_protocol::resp::encode;
 use dynomite_tests::resp::words;
 
-use crate::datastore::OWN_DATABASE;
 use crate::host::Restored;
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
@@ -308,7 +307,7 @@ fn the_datastore_of_another_cluster_is_set_aside_and_changes_no_replica() {
 fn a_decision_that_meets_a_flushed_marker_counts_once_at_the_only_replica_of_a_datacenter() {
     let mut world = cluster(&[1, 1, 1], false);
     assert_eq!(ask(&mut world, 0, 0, &format!("{QUORUM};INCR n")), "+OK\r\n:1\r\n");
-    world.flush_datastore(0, Some(OWN_DATABASE));
+    world.flush_markers_twice(0);
     world.send(0, 0, &words("INCR n"));
     assert_eq!((keys(&mut world).len(), values(&mut world, "n")), (1, vec!["2".to_owned(); 3]));
 }

@@ -78,6 +78,13 @@ impl World {
         self.nodes[at].datastore.flush(database);
     }
 
+    /// Deletes the markers so that the node cannot know whether its keys are intact: the second flush may have had any database.
+    #[cfg(test)]
+    pub fn flush_markers_twice(&mut self, at: usize) {
+        self.flush_datastore(at, Some(OWN_DATABASE));
+        self.flush_datastore(at, Some(OWN_DATABASE));
+    }
+
     /// Another client deletes the keys of a database one by one, or those of all for `None`.
     #[cfg(test)]
     pub fn delete_directly(&mut self, at: usize, database: Option<u8>) {

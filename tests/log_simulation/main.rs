@@ -41,6 +41,8 @@ mod extensions;
 mod faults;
 mod features;
 #[cfg(test)]
+mod flushed_markers;
+#[cfg(test)]
 mod hidden_flushes;
 #[cfg(test)]
 mod histories;

@@ -2,6 +2,7 @@
 //! Then `--show-branches` finds another seed.
 
 use dynomite_log::coverage::{Branch, COVERAGE};
+use dynomite_log::rules::Rule;
 use dynomite_tests::resp::words;
 
 use crate::faults::Fault::{
@@ -191,6 +192,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     // A leader hands over while it holds the reply to a repeated write.
     (STABLE_FAULTS + WITH_DATABASES + FIRST_WITH_CHANGES + 720_000_400, &[], &[]),
     (STABLE + FIRST_WITH_CHANGES + 9, &[JoinEverywhere, DiskLost, Kill, Isolate, Start], &[Branch::UnknownHolder]),
+    // All markers are flushed just after one datastore has gone back to an early save.
+    (STABLE + 2_410_001_651, &[], &[Branch::FlushedMarker]),
     // A replica evicts a key of which it owes the image, between the requests of the two other replicas.
     (STABLE + 3_210_007_296, &[], &[]),
     // A counter is created again by a clock that is ahead, while slower clocks still have its previous life.
@@ -210,6 +213,11 @@ fn assert_reached(branches: &[Branch]) {
 fn seeds_with_rare_races_pass() {
     for (seed, faults, branches) in SEEDS {
         assert_eq!(crate::run(*seed, faults, None), Ok(()), "seed {seed}");
+        // The races of datastores without a marker need a flush that the node cannot explain.
+        let has_kept_marker = COVERAGE.with_borrow(|coverage| coverage.branches.contains(&Branch::FlushedMarker));
+        if has_kept_marker && !branches.contains(&Branch::FlushedMarker) {
+            assert_eq!(crate::run(*seed, faults, Some(Rule::FlushedMarker)), Ok(()), "seed {seed} without its markers");
+        }
         assert_reached(branches);
     }
 }

@@ -2,7 +2,7 @@
 
 use dynomite_log::rules::Rule;
 
-use crate::datastore::{Datastore, OWN_DATABASE};
+use crate::datastore::Datastore;
 use crate::faults::YEAR;
 use crate::histories::{QUORUM, cluster, isolate, overflow, status, values, with_and_without};
 use crate::shards::{HALF, ask, keys, start};
@@ -233,7 +233,7 @@ fn a_datastore_that_has_lost_only_its_marker_is_preferred_to_one_that_no_replay_
     world.run(8000);
     world.disconnect(0);
     world.nodes[0].datastore = old;
-    world.flush_datastore(1, Some(OWN_DATABASE));
+    world.flush_markers_twice(1);
     keys(&mut world);
     assert_eq!((values(&mut world, "n").concat(), has_loss(&world)), ("44".to_owned(), vec![false; 2]));
 }
@@ -311,7 +311,7 @@ fn the_only_source_serves_the_rebuilds_although_its_clock_was_ahead() {
     ask(&mut world, 0, 0, "SET timed 1 EX 600;SET kept 1");
     world.nodes[0].jump = YEAR;
     world.run(100);
-    (1..3).for_each(|at| world.flush_datastore(at, Some(OWN_DATABASE)));
+    (1..3).for_each(|at| world.flush_markers_twice(at));
     world.run(1500);
     world.nodes[0].jump = 0;
     assert_eq!((keys(&mut world), has_loss(&world)), (vec!["kept".to_owned()], vec![true; 3]));

@@ -21,7 +21,7 @@ fn two_datacenters_that_lose_their_markers_choose_one_source() {
     for delay in (0..40).step_by(4) {
         let mut world = cluster(&[1, 1], false);
         assert_eq!(ask(&mut world, 0, 0, "MSET a 1 b 1"), "+OK\r\n");
-        (0..2).for_each(|at| world.flush_datastore(at, Some(OWN_DATABASE)));
+        (0..2).for_each(|at| world.flush_markers_twice(at));
         // Each write finds the marker missing, and leaves a datastore that ranks higher than its node has reported.
         world.send(0, 1, &words("SET c 1"));
         world.run(delay);
@@ -133,7 +133,7 @@ fn the_only_replica_reports_no_loss_after_a_flush_of_its_marker() {
     let mut world = crate::histories::cluster(&[1], false);
     assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":1\r\n");
     world.run(5000);
-    world.flush_datastore(0, Some(crate::datastore::OWN_DATABASE));
+    world.flush_markers_twice(0);
     assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":2\r\n");
     world.run(3000);
     assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":3\r\n");
@@ -148,7 +148,7 @@ fn a_rebuild_that_has_copied_nothing_leaves_its_datastore_the_best_one_across_a_
     world.nodes[1].is_datastore_up = false;
     world.disconnect(1);
     assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":2\r\n");
-    (0..2).for_each(|at| world.flush_datastore(at, Some(OWN_DATABASE)));
+    (0..2).for_each(|at| world.flush_markers_twice(at));
     world.run(2000);
     assert!(status(&world, 0).is_rebuilding);
     (0..2).for_each(|at| world.kill(at, true));
@@ -195,7 +195,7 @@ fn a_datastore_without_a_marker_that_has_refused_writes_before_a_restart_gives_w
         world.run(500);
         for at in 0..2 {
             world.kill(at, true);
-            world.flush_datastore(at, Some(OWN_DATABASE));
+            world.flush_markers_twice(at);
         }
         if is_other_emptied {
             world.empty_datastore(1);
@@ -220,7 +220,7 @@ fn a_datastore_with_more_entries_and_a_gap_does_not_become_the_source() {
             ask(&mut world, 1, 1, "INCR n");
         }
         for at in 0..2 {
-            world.flush_datastore(at, Some(OWN_DATABASE));
+            world.flush_markers_twice(at);
             world.send(at, at, &words("SET last 1"));
         }
         world.run(1000);

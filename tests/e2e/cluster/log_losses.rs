@@ -50,6 +50,23 @@ fn a_flushed_datastore_gets_its_keys_back_and_check_warns() {
 }
 
 #[test]
+fn a_flush_of_the_database_with_the_positions_causes_no_rebuild_and_flushall_does() {
+    let Some(cluster) = start_newest(Shape::log(1, 3, 1)) else { return };
+    write(&cluster, "k", 100, "1");
+    let before = all(&cluster, "rebuilds");
+    let mut datastores = cluster.datastores();
+    for datastore in &mut datastores {
+        assert_eq!(["SELECT 15", "FLUSHDB"].map(|line| datastore.ask(line)), [Value::ok(), Value::ok()]);
+    }
+    assert_eq!(cluster.client(0).ask("INCR k0"), Value::Integer(2));
+    until("the positions are back", || datastores.iter_mut().all(|one| one.ask("DBSIZE") == Value::Integer(1)));
+    cluster.until_equal();
+    assert_eq!(all(&cluster, "rebuilds"), before);
+    assert_eq!(datastores[2].ask("FLUSHALL"), Value::ok());
+    until("the keys are back", || sizes(&cluster) == [100; 3] && all(&cluster, "rebuilds")[2] > before[2]);
+}
+
+#[test]
 fn a_flushed_leader_keeps_counters_and_locks() {
     let Some(cluster) = start_newest(Shape::log(1, 3, 1)) else { return };
     write(&cluster, "k", 100, "1");

@@ -95,7 +95,10 @@ impl Datastore {
 
     /// Empties one database, or all.
     pub fn flush(&mut self, database: Option<u8>) {
-        self.flushes += 1;
+        match database {
+            Some(_) => self.flushdb_calls += 1,
+            None => self.flushall_calls += 1,
+        }
         self.delete_all(database);
     }
 

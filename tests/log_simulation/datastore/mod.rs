@@ -111,7 +111,8 @@ pub struct Datastore {
     /// The time that INFO shows differs by so many milliseconds from the host's.
     pub clock_error: i64,
     pub evicted: u64,
-    flushes: u64,
+    flushdb_calls: u64,
+    flushall_calls: u64,
     /// It counts so many further keys, which have expired.
     pub unreclaimed: Option<u64>,
     /// The time of its last RDB file, or 0 before the first one. `None`: it never saves.
@@ -178,7 +179,8 @@ impl Datastore {
             limits: Limits::default(),
             clock_error: 0,
             evicted: 0,
-            flushes: 0,
+            flushdb_calls: 0,
+            flushall_calls: 0,
             unreclaimed: None,
             saved_at: None,
         }
@@ -186,7 +188,7 @@ impl Datastore {
 
     /// Returns the datastore as a restart would find it: with its keys, and without its scripts.
     pub fn save(&self) -> Datastore {
-        Datastore { scripts: BTreeMap::new(), flushes: 0, ..self.clone() }
+        Datastore { scripts: BTreeMap::new(), flushdb_calls: 0, flushall_calls: 0, ..self.clone() }
     }
 
     /// Executes the bytes of one write to a new connection, and returns the replies.
@@ -273,7 +275,7 @@ impl Datastore {
                 out.extend_from_slice(OK);
             }
             (b"FLUSHDB", _) => {
-                self.flushes += 1;
+                self.flushdb_calls += 1;
                 self.keyspace(*selected).run(b"FLUSHDB", words, millis, out)?;
             }
             (b"INFO", sections) => {
@@ -331,7 +333,12 @@ impl Datastore {
             return format!("evicted_keys:{}\r\n", self.evicted);
         }
         if is(section, "commandstats") {
-            return format!("# Commandstats\r\ncmdstat_flushdb:calls={},usec=0\r\n", self.flushes);
+            let mut text = format!("# Commandstats\r\ncmdstat_flushdb:calls={},usec=0\r\n", self.flushdb_calls);
+            // Redis lists only the commands that were called.
+            if self.flushall_calls > 0 {
+                text += &format!("cmdstat_flushall:calls={},usec=0\r\n", self.flushall_calls);
+            }
+            return text;
         }
         if is(section, "server") {
             return format!("server_time_usec:{}\r\n", self.millis.saturating_add_signed(self.clock_error) * 1000);

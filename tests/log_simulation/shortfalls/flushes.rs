@@ -189,7 +189,7 @@ fn a_flush_of_the_keys_at_one_replica_and_of_the_marker_at_the_other_stops_nothi
     write(&mut world, "old", 40, "");
     world.run(1500);
     world.flush_datastore(0, Some(0));
-    world.flush_datastore(1, Some(crate::datastore::OWN_DATABASE));
+    world.flush_markers_twice(1);
     world.run(5000);
     assert_eq!(ask(&mut world, 1, 1, &format!("{QUORUM};INCR n")), "+OK\r\n:1\r\n");
     assert!(keys(&mut world).contains(&"n".to_owned()));

@@ -55,6 +55,8 @@ pub enum Branch {
     TermBeyondVotes,
     /// A stale key may have missed an extension, and another replica is incomplete.
     StaleBesideRebuild,
+    /// A flush has taken only the marker of a connected datastore.
+    FlushedMarker,
     /// A key's next life begins while this datastore's slower clock has not ended the previous one.
     OutlivedLife,
 }

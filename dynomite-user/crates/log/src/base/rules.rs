@@ -99,6 +99,8 @@ pub enum Rule {
     Audit,
     /// A flush by another client of the datastore makes a decision void, and starts a comparison.
     OutsideFlush,
+    /// A flush that has taken only the marker of a connected datastore causes no rebuild.
+    FlushedMarker,
     /// A leader whose datastore has evicted everything decides nothing about keys that other replicas have.
     Evicted,
     /// The files keep the entries since the datastore's last save.
@@ -167,8 +169,9 @@ impl Rule {
 
 #[inline(always)]
 pub(crate) fn all_hold() -> bool {
+    // Without `FlushedMarker`, a flushed marker counts like any other lost one, which breaks no invariant.
     #[cfg(feature = "testing")]
-    return WITHOUT.get().is_none();
+    return matches!(WITHOUT.get(), None | Some(Rule::FlushedMarker));
     #[cfg(not(feature = "testing"))]
     true
 }

@@ -4,6 +4,7 @@
 //! and with the writes at `dc_one` that choose something, such as the next holder of a lock.
 //! If that has fallen under half, the replies wait for such an INFO. Deletions, expiry and eviction thus cost one round trip, and
 //! only a flush makes the batch void. The count does not say which database was flushed, so `audit` compares each one.
+//! The exception is a single FLUSHDB that has taken the marker: it was that of the markers' database, and has deleted no key.
 
 use std::collections::BTreeMap;
 
@@ -30,12 +31,12 @@ use crate::state::phase::Phase;
 use crate::transport::message::{Content, Sample};
 use crate::transport::view::View;
 
-const COMMANDS: [&str; 3] = ["cmdstat_flushdb", "cmdstat_flushall", "cmdstat_swapdb"];
-
 #[derive(Clone, Default)]
 pub struct OutsideFlushes {
     /// The datastore's count of flushes at the last INFO, and those of this replica since. `None`: it does not tell.
     expected: Option<u64>,
+    /// `FlushCount::of_several_databases` at the last INFO. The log itself sends no such command.
+    of_several_databases: u64,
     sizes: [Size; Database::COUNT_MAX as usize],
     /// A rebuild or the previous process has written keys since the last INFO, so the sizes cannot show what a flush has deleted.
     is_refilled: bool,
@@ -78,16 +79,26 @@ pub struct FlushCheck {
     /// The replies of the batch, while it waits for the count.
     held: Option<Vec<u8>>,
     /// The count behind the batch. `Some(None)`: the datastore has not told it.
-    counted: Option<Option<u64>>,
+    counted: Option<Option<FlushCount>>,
 }
 
-/// Returns the number of successful flushes in the reply to `INFO commandstats`.
-fn count_flushes(info: &str) -> Option<u64> {
+/// The successful flushes since the datastore's start.
+#[derive(Clone, Copy)]
+struct FlushCount {
+    all: u64,
+    /// The calls of FLUSHALL and SWAPDB among them.
+    of_several_databases: u64,
+}
+
+/// Reads the reply to `INFO commandstats`.
+fn count_flushes(info: &str) -> Option<FlushCount> {
     let number = |name: &str, field: &str| {
         value_of(info, name)?.split(',').find_map(|pair| pair.strip_prefix(field))?.parse::<u64>().ok()
     };
-    let calls = |name: &&str| Some(number(name, "calls=")?.saturating_sub(number(name, "failed_calls=").unwrap_or(0)));
-    info.contains("# Commandstats").then(|| COMMANDS.iter().filter_map(calls).fold(0, u64::saturating_add))
+    let calls = |name| number(name, "calls=").unwrap_or(0).saturating_sub(number(name, "failed_calls=").unwrap_or(0));
+    let of_several_databases = calls("cmdstat_flushall").saturating_add(calls("cmdstat_swapdb"));
+    let all = of_several_databases.saturating_add(calls("cmdstat_flushdb"));
+    info.contains("# Commandstats").then_some(FlushCount { all, of_several_databases })
 }
 
 /// Returns false for a replica that is known to need the keys itself.
@@ -128,6 +139,10 @@ impl FlushCheck {
         self.before_info = self.own;
     }
 
+    fn count(&self) -> Option<u64> {
+        self.counted.flatten().map(|count| count.all)
+    }
+
     /// Reads the count for which the batch waits, and returns the batch's replies. `None`: it waits for none.
     pub fn receive(&mut self, inbox: &[u8]) -> Option<(usize, Progress<'static>)> {
         self.held.as_ref()?;
@@ -144,7 +159,9 @@ impl OutsideFlushes {
         for (number, keys) in keyspace(info) {
             databases.of_datastore(number).into_iter().for_each(|one| sizes[usize::from(one.number())].keys = keys);
         }
-        let count = count_flushes(info);
+        let counted = count_flushes(info);
+        self.of_several_databases = counted.map_or(0, |count| count.of_several_databases);
+        let count = counted.map(|count| count.all);
         let is_refilled = std::mem::take(&mut self.is_refilled);
         if self.is_unexpected(count, 0) {
             for number in 0..databases.count {
@@ -187,6 +204,19 @@ impl OutsideFlushes {
     fn is_unexpected(&self, count: Option<u64>, own: u64) -> bool {
         count.zip(self.expected).is_some_and(|(count, expected)| count > expected.saturating_add(own))
             && Rule::OutsideFlush.holds()
+    }
+
+    /// Returns true if another client has sent exactly one FLUSHDB, and no other flush, up to the end of this batch.
+    pub fn has_counted_one_flushdb(&self, check: &FlushCheck) -> bool {
+        check.counted.flatten().zip(self.expected).is_some_and(|(count, expected)| {
+            count.all.checked_sub(expected) == Some(check.own + 1)
+                && count.of_several_databases == self.of_several_databases
+        })
+    }
+
+    /// A flush is known to have deleted no key of the clients.
+    pub fn on_harmless_flush(&mut self) {
+        self.expected = self.expected.map(|expected| expected.saturating_add(1));
     }
 
     /// Begins the comparison of a database again. `has_fallen`: the datastore must not serve meanwhile.
@@ -287,14 +317,15 @@ impl OutsideFlushes {
     }
 
     /// Returns true if the replies of a batch wait for the count of flushes, for which it has asked.
-    pub fn holds_replies(&mut self, flight: &mut Flight, replies: &[u8], cx: &mut Context) -> bool {
+    pub fn holds_replies(&mut self, flight: &mut Flight, replies: &[u8], lacks_marker: bool, cx: &mut Context) -> bool {
         let check = &mut flight.flush_check;
-        if check.sizes.is_empty() || check.counted.is_some() {
+        let may_explain_marker = lacks_marker && self.expected.is_some();
+        if check.sizes.is_empty() && !may_explain_marker || check.counted.is_some() {
             return false;
         }
         // The sizes of a follower are up to a second old.
         let mut asks = flight.term.is_some() && std::mem::replace(&mut self.term, flight.term) != flight.term;
-        asks |= self.is_refilled;
+        asks |= self.is_refilled || may_explain_marker;
         for (database, at, keys) in &mut check.sizes {
             let before = self.sizes[usize::from(*database)];
             *keys = Frames(replies).nth(*at).and_then(integer).and_then(|keys| u64::try_from(keys).ok());
@@ -355,7 +386,7 @@ impl Audit {
 
     /// Returns true if the calls of this batch may have met a flushed database. Call it before the batch's INFO is read.
     pub fn has_met_flush(&self, flight: &Flight) -> bool {
-        self.flushes.is_unexpected(flight.flush_check.counted.flatten(), flight.flush_check.own)
+        self.flushes.is_unexpected(flight.flush_check.count(), flight.flush_check.own)
     }
 
     /// Takes the sizes and the flushes of a batch. A leader that steps down never proposes it, and its calls go to the next one.
@@ -369,7 +400,7 @@ impl Audit {
         let (has_evicted, check) = (self.has_evicted(), &flight.flush_check);
         let flushes = &mut self.flushes;
         let later = check.own - check.before_info;
-        flushes.expected = check.counted.flatten().or(flushes.expected.map(|expected| expected.saturating_add(later)));
+        flushes.expected = check.count().or(flushes.expected.map(|expected| expected.saturating_add(later)));
         if has_met_flush {
             for number in 0..view.settings.databases.count {
                 let is_used = check.sizes.iter().any(|(database, ..)| *database == number);

@@ -79,6 +79,11 @@ impl Markers {
         }
     }
 
+    /// The datastore has lost the marker and nothing else, so the next batch that may write one does.
+    pub fn on_flushed(&mut self) {
+        self.bytes = None;
+    }
+
     pub fn last(&self) -> Option<&Marker> {
         self.last.as_ref()
     }

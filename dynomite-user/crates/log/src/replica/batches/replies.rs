@@ -6,6 +6,8 @@ use bytes::Bytes;
 
 use super::SILENCE;
 use super::flight::Flight;
+use crate::base::coverage::Branch;
+use crate::base::rules::Rule;
 use crate::context::{Context, Event, observation};
 use crate::datastore::batch::{Frames, Progress};
 use crate::model::call::{Failure, Replies};
@@ -60,7 +62,6 @@ impl Replica {
                 self.executor.libraries.invalidate();
                 cx.recorder.loaded.clear();
             }
-            Progress::Executed(replies) if self.audit.flushes.holds_replies(flight, &replies, cx) => {}
             Progress::Executed(replies) => {
                 let is_transaction = flight.batch.is_transaction();
                 let found = if is_transaction { marker_reply(&replies, flight.batch.marker()) } else { None };
@@ -69,7 +70,22 @@ impl Replica {
                     cx.out.closes_datastore = true;
                     return inbox.len();
                 }
+                let found = found.map(|found| Value::of(found).text());
+                let lacks_marker = found == Some(None) && !self.markers.is_expected(None);
+                let is_flushed = lacks_marker && !self.state.eviction.evicts_marker() && Rule::FlushedMarker.holds();
+                if self.audit.flushes.holds_replies(flight, &replies, is_flushed, cx) {
+                    return used;
+                }
                 let mut flight = self.session.finish();
+                // The connection has not broken, so the datastore still has exactly what the batches have given it.
+                if is_flushed && self.audit.flushes.has_counted_one_flushdb(&flight.flush_check) {
+                    Branch::FlushedMarker.record_if(|| true);
+                    tracing::warn!(
+                        "another client has flushed the database with the log's position, which is written again"
+                    );
+                    self.audit.flushes.on_harmless_flush();
+                    self.markers.on_flushed();
+                }
                 if flight.write_error.is_none() {
                     self.session.end_refusal();
                 }
@@ -85,7 +101,7 @@ impl Replica {
                 }
                 self.executor.limits.on_executed(&flight.batch);
                 flight.batch.forget_commands();
-                if found.is_none_or(|found| self.check_position(&flight, Value::of(found).text(), cx)) {
+                if found.is_none_or(|found| self.check_position(&flight, found, cx)) {
                     self.complete(&mut flight, &replies, cx);
                 }
                 self.session.recycle(flight, cx.settings.databases);

@@ -468,9 +468,10 @@ pub(super) fn report_repeated_flush(cx: &mut Context) {
     cx.counts.flushes_repeated += 1;
 }
 
-/// Returns the keys of the last batch that made an entry, from what the datastore keeps of it. `None`: it had a flush.
+/// Returns the keys of the last batch that made an entry, from what the datastore keeps of it.
+/// `None`: it had a flush, or another client has flushed that record.
 fn last_batch(written: &[u8], recorded: &[Value<'_>]) -> Option<BTreeSet<Bytes>> {
-    let Some((scripts, written)) = written.split_first() else { return Some(BTreeSet::new()) };
+    let (scripts, written) = written.split_first()?;
     let (scripts, mut effects) = (scripts.checked_sub(b'1').and_then(Database::new), Vec::new());
     let recorded = if scripts.is_some() { recorded } else { &[] };
     let unknown = recorder::write_effects(recorded, scripts.unwrap_or_default(), None, &mut effects).unknown;

@@ -103,7 +103,11 @@ impl Replica {
                 }
                 return;
             }
-            Standing::Diverged(history) => return self.state.phase.set_aside(history, cx),
+            Standing::Diverged(history) => {
+                let (marker, log) = (&self.state.phase.survey().marker, &self.state.log);
+                tracing::trace!("{marker:?} does not fit a log from {:?} to {:?}", log.floor(), log.logged());
+                return self.state.phase.set_aside(history, cx);
+            }
         };
         self.state.phase.go_on_seeking(false, cx);
         if cx.members.is_owner(cx.id) && !expects_direct_flushes(cx) {
