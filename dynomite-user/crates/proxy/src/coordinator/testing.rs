@@ -12,8 +12,8 @@ use dynomite_ring::{ConsistencyLevel, NodeState, Partitioner, PeerId};
 use dynomite_state::Control;
 
 use crate::coordinator::effects::{Ask, ClientId, Dialect, Effects, Leg, Outgoing, SendError};
-use crate::coordinator::plan::route::RouteSettings;
-use crate::coordinator::{Coordinator, CoordinatorSettings, Requester};
+use crate::coordinator::plan::route::{Origin, RouteSettings};
+use crate::coordinator::{Admission, Coordinator, CoordinatorSettings, Requester};
 
 pub fn coordinator(topology: &str, route: RouteSettings) -> Coordinator {
     let one = ConsistencyLevel::DcOne;
@@ -66,6 +66,13 @@ pub(crate) fn ask_in(
     recorder
 }
 
+/// Sends a line for this node's datastore on the connection of a peer, and returns the effects.
+pub(crate) fn ask_as_peer(coordinator: &mut Coordinator, peer: ClientId, line: &str) -> String {
+    ask(coordinator, &[], line, |coordinator, request, recorder| {
+        coordinator.on_peer_request(peer, request, Origin::Execute, Moment(0), recorder);
+    })
+}
+
 /// One client's conversation with a coordinator, in which time passes when the test says so. Everything returns what was
 /// said meanwhile, as `Recorder::said` has it.
 pub struct Dialogue {
@@ -86,11 +93,17 @@ impl Dialogue {
     }
 
     pub fn ask(&mut self, line: &str) -> String {
+        self.try_ask(line).1
+    }
+
+    /// Also returns whether the coordinator has accepted the request.
+    pub(crate) fn try_ask(&mut self, line: &str) -> (Admission, String) {
         let (recorder, now) = (std::mem::take(&mut self.recorder), self.now);
+        let mut admission = Admission::Accepted;
         self.recorder = ask_in(&mut self.coordinator, recorder, line, |coordinator, request, recorder| {
-            coordinator.on_request(Dialogue::CLIENT, request, now, recorder);
+            admission = coordinator.on_request(Dialogue::CLIENT, request, now, recorder);
         });
-        self.said()
+        (admission, self.said())
     }
 
     /// An answer to what was asked as the `leg`-th, from 0.

@@ -215,74 +215,47 @@ impl Coordinator {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::coordinator::Requester;
-    use crate::coordinator::effects::ClientId;
-    use crate::coordinator::plan::route::RouteSettings;
-    use crate::coordinator::testing::{Recorder, ask_in, coordinator};
+    use dynomite_ring::ConsistencyLevel;
 
-    const CLIENT: ClientId = ClientId(0);
+    use super::*;
+    use crate::coordinator::testing::Dialogue;
+
     const SECOND: Duration = Duration::from_secs(1);
 
-    struct World {
-        coordinator: Coordinator,
-        recorder: Recorder,
-        now: Moment,
+    fn with_clocks(topology: &str) -> Dialogue {
+        let mut client = Dialogue::new(topology, ConsistencyLevel::DcOne);
+        client.coordinator.settings.compares_clocks = true;
+        client.coordinator.clocks = Clocks::new(true, client.coordinator.control.requests.clocks.clone());
+        client
     }
 
-    impl World {
-        fn new(topology: &str) -> World {
-            let mut coordinator = coordinator(topology, RouteSettings::default());
-            coordinator.settings.compares_clocks = true;
-            coordinator.clocks = Clocks::new(true, coordinator.control.requests.clocks.clone());
-            coordinator.connect(CLIENT, Requester::Client, Moment(0));
-            World { coordinator, recorder: Recorder::default(), now: Moment(0) }
+    /// After a start every datastore is asked, and replies with `version millis`; `-` is an error. Returns the questions.
+    fn learn(client: &mut Dialogue, answers: &[&str]) -> String {
+        client.recorder.legs.clear();
+        let asked = client.at(client.now.0 / 1_000_000);
+        for (leg, answer) in answers.iter().enumerate() {
+            let reply = match answer.split_once(' ') {
+                Some((version, millis)) => {
+                    format!("$9\r\n# Server\r\nredis_version:{version}\r\nserver_time_usec:{millis}000")
+                }
+                None => "-ERR no".to_owned(),
+            };
+            assert_eq!(client.answer(leg, &reply), "");
         }
-
-        fn said(&mut self) -> String {
-            std::mem::take(&mut self.recorder.said).join(" | ")
-        }
-
-        /// After a start every datastore is asked, and replies with `version millis`; `-` is an error. Returns the time
-        /// that the clocks had when they were asked.
-        fn learn(&mut self, answers: &[&str]) -> String {
-            self.recorder.legs.clear();
-            self.coordinator.on_wake(self.now, &mut self.recorder);
-            let legs = std::mem::take(&mut self.recorder.legs);
-            for (leg, answer) in legs.into_iter().zip(answers) {
-                let frame = match answer.split_once(' ') {
-                    Some((version, millis)) => {
-                        format!("$9\r\n# Server\r\nredis_version:{version}\r\nserver_time_usec:{millis}000\r\n")
-                    }
-                    None => "-ERR no\r\n".to_owned(),
-                };
-                let reply = Reply { frame: frame.as_bytes(), is_error: frame.starts_with('-') };
-                self.coordinator.on_reply(leg, reply, self.now, &mut self.recorder);
-            }
-            self.said()
-        }
-
-        /// Returns what is sent to the node's own datastore for a request.
-        fn ask(&mut self, line: &str) -> String {
-            let (now, recorder) = (self.now, std::mem::take(&mut self.recorder));
-            self.recorder = ask_in(&mut self.coordinator, recorder, line, |coordinator, request, recorder| {
-                coordinator.on_request(CLIENT, request, now, recorder);
-            });
-            self.said()
-        }
+        asked
     }
 
     #[test]
     fn replicas_that_agree_on_the_time_get_the_time_of_expiry() {
-        let mut world = World::new("a/r1:0 b/x:0");
-        assert_eq!(world.learn(&["7.0.15 500000", "6.2.1 500100"]), "INFO server | 1:INFO server");
-        assert_eq!(world.ask("set k v ex 10"), "set k v PXAT 510100 | 1>set k v PXAT 510100");
-        world.now = world.now + SECOND;
-        assert_eq!(world.ask("expire k 10"), "PEXPIREAT k 511100 | 1>PEXPIREAT k 511100");
-        assert_eq!(world.ask("set k v"), "set k v | 1>set k v");
+        let mut client = with_clocks("a/r1:0 b/x:0");
+        assert_eq!(learn(&mut client, &["7.0.15 500000", "6.2.1 500100"]), "INFO server | 1:INFO server");
+        assert_eq!(client.ask("set k v ex 10"), "set k v PXAT 510100 | 1>set k v PXAT 510100");
+        client.now = client.now + SECOND;
+        assert_eq!(client.ask("expire k 10"), "PEXPIREAT k 511100 | 1>PEXPIREAT k 511100");
+        assert_eq!(client.ask("set k v"), "set k v | 1>set k v");
         // A tenth of a second is too much for a key that lives for half a second.
-        assert_eq!(world.ask("psetex k 500 v"), "psetex k 500 v | 1>psetex k 500 v");
-        assert_eq!(world.coordinator.stats.get(Stat::relative_expiries), 1);
+        assert_eq!(client.ask("psetex k 500 v"), "psetex k 500 v | 1>psetex k 500 v");
+        assert_eq!(client.coordinator.stats.get(Stat::relative_expiries), 1);
     }
 
     #[test]
@@ -295,27 +268,27 @@ mod tests {
             ("6.0.9 500000", "PEXPIREAT k 510000", "setex k 10 v"),
             ("7.0.15 500000", "PEXPIREAT k 510000", "SET k v PXAT 510000"),
         ] {
-            let mut world = World::new("a/r1:0 a/r2:0");
-            world.learn(&["7.0.15 500000", answer]);
-            assert_eq!(world.ask("expire k 10").split(" | ").last(), Some(format!("1:{expire}").as_str()), "{answer}");
-            assert_eq!(world.ask("setex k 10 v").split(" | ").last(), Some(format!("1:{set}").as_str()), "{answer}");
+            let mut client = with_clocks("a/r1:0 a/r2:0");
+            learn(&mut client, &["7.0.15 500000", answer]);
+            assert_eq!(client.ask("expire k 10").split(" | ").last(), Some(format!("1:{expire}").as_str()), "{answer}");
+            assert_eq!(client.ask("setex k 10 v").split(" | ").last(), Some(format!("1:{set}").as_str()), "{answer}");
         }
     }
 
     #[test]
     fn datastores_are_asked_again_while_they_are_needed() {
-        let mut world = World::new("a/r1:0 a/r2:0");
-        assert_eq!(world.learn(&["7.0.15 500000", "-"]), "INFO server | 1:INFO server");
-        assert_eq!(world.coordinator.wakes_at(), Some(Moment(0) + SECOND));
-        world.now = world.now + SECOND;
-        assert_eq!(world.learn(&["7.0.15 501000"]), "1:INFO server");
-        world.now = world.now + SECOND;
-        assert_eq!(world.learn(&[]), "");
-        assert_eq!(world.coordinator.wakes_at(), None, "all are known");
-        world.now = world.now + FRESH;
-        assert!(world.ask("expire k 10").starts_with("INFO server | 1:INFO server | PEXPIREAT k 5"));
-        assert!(world.ask("expire k 10").starts_with("PEXPIREAT k 5"), "not twice");
-        world.now = world.now + VALID;
-        assert!(world.ask("expire k 10").ends_with("| expire k 10 | 1:expire k 10"));
+        let mut client = with_clocks("a/r1:0 a/r2:0");
+        assert_eq!(learn(&mut client, &["7.0.15 500000", "-"]), "INFO server | 1:INFO server");
+        assert_eq!(client.coordinator.wakes_at(), Some(Moment(0) + SECOND));
+        client.now = client.now + SECOND;
+        assert_eq!(learn(&mut client, &["7.0.15 501000"]), "1:INFO server");
+        client.now = client.now + SECOND;
+        assert_eq!(learn(&mut client, &[]), "");
+        assert_eq!(client.coordinator.wakes_at(), None, "all are known");
+        client.now = client.now + FRESH;
+        assert!(client.ask("expire k 10").starts_with("INFO server | 1:INFO server | PEXPIREAT k 5"));
+        assert!(client.ask("expire k 10").starts_with("PEXPIREAT k 5"), "not twice");
+        client.now = client.now + VALID;
+        assert!(client.ask("expire k 10").ends_with("| expire k 10 | 1:expire k 10"));
     }
 }

@@ -386,66 +386,26 @@ mod tests {
     use dynomite_state::MissingData;
 
     use super::*;
-    use crate::coordinator::plan::route::RouteSettings;
-    use crate::coordinator::testing::{Recorder, ask_in, coordinator};
-    use crate::coordinator::{Admission, Requester};
-
-    const CLIENT: ClientId = ClientId(0);
-
-    struct World {
-        coordinator: Coordinator,
-        recorder: Recorder,
-        now: Moment,
-    }
-
-    impl World {
-        /// The third rack is the leader for the key `foo`.
-        fn new(topology: &str, level: ConsistencyLevel) -> World {
-            let mut coordinator = coordinator(topology, RouteSettings::default());
-            coordinator.control.switches.set_write_consistency(level);
-            coordinator.control.switches.set_read_consistency(level);
-            coordinator.connect(CLIENT, Requester::Client, Moment(0));
-            World { coordinator, recorder: Recorder::default(), now: Moment(0) }
-        }
-
-        fn said(&mut self) -> String {
-            std::mem::take(&mut self.recorder.said).join(" | ")
-        }
-
-        fn ask(&mut self, line: &str) -> (Admission, String) {
-            let mut taken = Admission::Accepted;
-            let recorder = std::mem::take(&mut self.recorder);
-            self.recorder = ask_in(&mut self.coordinator, recorder, line, |coordinator, request, recorder| {
-                taken = coordinator.on_request(CLIENT, request, Moment(0), recorder);
-            });
-            (taken, self.said())
-        }
-
-        /// Returns the client's reply after a reply to the request with this index.
-        fn reply(&mut self, asked: usize, frame: &str) -> String {
-            let reply = Reply { frame: frame.as_bytes(), is_error: frame.starts_with('-') };
-            self.coordinator.on_reply(self.recorder.legs[asked], reply, self.now, &mut self.recorder);
-            self.said()
-        }
-    }
+    use crate::coordinator::Admission;
+    use crate::coordinator::testing::{Dialogue, Recorder};
 
     const THREE: &str = "a/r1:2 a/r2:2 a/r3:2";
 
     #[test]
     fn the_others_remove_what_the_leader_has_taken() {
-        let mut world = World::new(THREE, ConsistencyLevel::DcQuorum);
-        assert_eq!(world.ask("spop foo"), (Admission::Accepted, "2:spop foo".into()));
-        assert_eq!(world.reply(0, "$1\r\na\r\n"), "SREM foo a | 1:SREM foo a");
+        let mut client = Dialogue::new(THREE, ConsistencyLevel::DcQuorum);
+        assert_eq!(client.try_ask("spop foo"), (Admission::Accepted, "2:spop foo".into()));
+        assert_eq!(client.answer(0, "$1\r\na"), "SREM foo a | 1:SREM foo a");
         // Together with the leader, a replica without the member and one that has not replied yet may still form a
         // majority.
-        assert_eq!(world.reply(2, ":0\r\n"), "");
-        assert_eq!(world.reply(1, ":1\r\n"), "=$1\r\na");
-        assert_eq!(world.coordinator.in_flight(), 1, "the replica without the member gets the command again");
+        assert_eq!(client.answer(2, ":0"), "");
+        assert_eq!(client.answer(1, ":1"), "=$1\r\na");
+        assert_eq!(client.coordinator.in_flight(), 1, "the replica without the member gets the command again");
         // There was nothing to remove.
-        world.recorder.legs.clear();
-        world.ask("spop foo 3");
-        assert_eq!(world.reply(0, "*0\r\n"), "=");
-        assert_eq!(world.coordinator.in_flight(), 1);
+        client.recorder.legs.clear();
+        client.ask("spop foo 3");
+        assert_eq!(client.answer(0, "*0"), "=");
+        assert_eq!(client.coordinator.in_flight(), 1);
     }
 
     const LEVELS: [ConsistencyLevel; 3] =
@@ -455,14 +415,14 @@ mod tests {
     fn pops_are_executed_by_the_leader_at_every_level() {
         for level in LEVELS {
             for line in ["lpop foo", "lmove foo foo left right", "zpopmin foo", "getdel foo", "set foo v nx"] {
-                assert_eq!(World::new(THREE, level).ask(line).1, format!("2:{line}"));
+                assert_eq!(Dialogue::new(THREE, level).ask(line), format!("2:{line}"));
             }
-            let mut world = World::new(THREE, level);
-            world.ask("set foo v nx px 9");
-            assert!(world.reply(0, "+OK\r\n").starts_with("SET foo v px 9 | 1:SET foo v px 9"));
-            let mut world = World::new(THREE, level);
-            world.ask("set foo w nx");
-            assert_eq!(world.reply(0, "$-1\r\n"), "=$-1");
+            let mut client = Dialogue::new(THREE, level);
+            client.ask("set foo v nx px 9");
+            assert!(client.answer(0, "+OK").starts_with("SET foo v px 9 | 1:SET foo v px 9"));
+            let mut client = Dialogue::new(THREE, level);
+            client.ask("set foo w nx");
+            assert_eq!(client.answer(0, "$-1"), "=$-1");
         }
     }
 
@@ -471,10 +431,10 @@ mod tests {
     fn counting_commands_are_answered_by_the_leader() {
         for level in &LEVELS[1..] {
             for line in ["incr foo", "eval x 1 foo"] {
-                let mut world = World::new(THREE, *level);
-                assert_eq!(world.ask(line).1, format!("{line} | 1:{line} | 2:{line}"));
-                assert_eq!([world.reply(0, ":5\r\n"), world.reply(1, ":5\r\n")].concat(), "");
-                assert_eq!(world.reply(2, ":6\r\n"), "=:6");
+                let mut client = Dialogue::new(THREE, *level);
+                assert_eq!(client.ask(line), format!("{line} | 1:{line} | 2:{line}"));
+                assert_eq!([client.answer(0, ":5"), client.answer(1, ":5")].concat(), "");
+                assert_eq!(client.answer(2, ":6"), "=:6");
             }
         }
     }
@@ -482,126 +442,126 @@ mod tests {
     /// The leader has removed the element, and there may be another one like it.
     #[test]
     fn with_read_repair_an_element_is_removed_once() {
-        let mut world = World::new(THREE, ConsistencyLevel::DcQuorum);
-        world.coordinator.control.switches.set_read_repairs(true);
-        assert_eq!(world.ask("lpop foo").1, "2:lpop foo");
-        let replayed = world.reply(0, "$1\r\na\r\n");
+        let mut client = Dialogue::new(THREE, ConsistencyLevel::DcQuorum);
+        client.coordinator.control.switches.set_read_repairs(true);
+        assert_eq!(client.ask("lpop foo"), "2:lpop foo");
+        let replayed = client.answer(0, "$1\r\na");
         assert!(replayed.starts_with("LREM foo 1 a | 1:LREM foo 1 a | ") && !replayed.contains("2:LREM"), "{replayed}");
         assert!(replayed.contains("2:") && replayed.contains("STAMP"), "its time is recorded everywhere: {replayed}");
     }
 
     #[test]
     fn at_dc_one_the_leaders_answer_is_enough() {
-        let mut world = World::new("a/r1:2 a/r2:2 a/r3:2 b/x:0", ConsistencyLevel::DcOne);
-        world.ask("spop foo");
-        assert_eq!(world.reply(0, "$1\r\na\r\n"), "SREM foo a | 1:SREM foo a | 3>SREM foo a | =$1\r\na");
+        let mut client = Dialogue::new("a/r1:2 a/r2:2 a/r3:2 b/x:0", ConsistencyLevel::DcOne);
+        client.ask("spop foo");
+        assert_eq!(client.answer(0, "$1\r\na"), "SREM foo a | 1:SREM foo a | 3>SREM foo a | =$1\r\na");
     }
 
     #[test]
     fn a_script_without_keys_writes_to_all_replicas_or_none() {
-        let mut world = World::new(THREE, ConsistencyLevel::DcOne);
-        assert_eq!(world.ask("eval x 0").1, "2:eval x 0");
-        assert_eq!(world.ask("get k").0, Admission::RetryLater, "it may write any key");
-        assert_eq!(world.reply(0, ":1\r\n"), "eval x 0 | 1:eval x 0 | =:1");
-        let mut world = World::new("a/r1:2147483648 a/r1:4294967295 a/r2:2", ConsistencyLevel::DcOne);
-        assert_eq!(world.ask("eval x 0 a").1, "EVAL_RO x 0 a");
-        assert_eq!(world.reply(0, "-ERR Write commands are not allowed\r\n"), "=-ERR Write commands are not allowed");
-        assert_eq!(world.ask("fcall f 0").1, "FCALL_RO f 0");
-        assert_eq!(world.ask("eval x 1 foo").0, Admission::Accepted);
+        let mut client = Dialogue::new(THREE, ConsistencyLevel::DcOne);
+        assert_eq!(client.ask("eval x 0"), "2:eval x 0");
+        assert_eq!(client.try_ask("get k").0, Admission::RetryLater, "it may write any key");
+        assert_eq!(client.answer(0, ":1"), "eval x 0 | 1:eval x 0 | =:1");
+        let mut client = Dialogue::new("a/r1:2147483648 a/r1:4294967295 a/r2:2", ConsistencyLevel::DcOne);
+        assert_eq!(client.ask("eval x 0 a"), "EVAL_RO x 0 a");
+        assert_eq!(client.answer(0, "-ERR Write commands are not allowed"), "=-ERR Write commands are not allowed");
+        assert_eq!(client.ask("fcall f 0"), "FCALL_RO f 0");
+        assert_eq!(client.try_ask("eval x 1 foo").0, Admission::Accepted);
     }
 
     /// The replica that gave an entry to its consumer knows that it did.
     #[test]
     fn an_entry_is_acknowledged_where_it_was_given_out_first() {
         for level in [ConsistencyLevel::DcOne, ConsistencyLevel::DcQuorum] {
-            let mut world = World::new(THREE, level);
-            assert_eq!(world.ask("xack foo g 5-1").1, "2:xack foo g 5-1");
-            assert!(world.reply(0, ":1\r\n").starts_with("xack foo g 5-1 | 1:xack foo g 5-1"));
-            let mut world = World::new(THREE, level);
-            world.ask("xack foo g 5-1");
-            assert_eq!(world.reply(0, ":0\r\n"), "=:0");
+            let mut client = Dialogue::new(THREE, level);
+            assert_eq!(client.ask("xack foo g 5-1"), "2:xack foo g 5-1");
+            assert!(client.answer(0, ":1").starts_with("xack foo g 5-1 | 1:xack foo g 5-1"));
+            let mut client = Dialogue::new(THREE, level);
+            client.ask("xack foo g 5-1");
+            assert_eq!(client.answer(0, ":0"), "=:0");
         }
     }
 
     #[test]
     fn an_entry_has_one_id_everywhere() {
-        let mut world = World::new(THREE, ConsistencyLevel::DcSafeQuorum);
-        assert_eq!(world.ask("xadd foo * f v").1, "2:xadd foo * f v");
+        let mut client = Dialogue::new(THREE, ConsistencyLevel::DcSafeQuorum);
+        assert_eq!(client.ask("xadd foo * f v"), "2:xadd foo * f v");
         let insert = "1 foo 5-1 0 f v";
-        let replayed = world.reply(0, "$3\r\n5-1\r\n");
+        let replayed = client.answer(0, "$3\r\n5-1");
         assert_eq!(replayed.matches(insert).count(), 2, "{replayed}");
-        assert_eq!(world.reply(1, "$3\r\n5-1\r\n"), "=$3\r\n5-1");
-        assert_eq!(world.ask("xadd foo 7-1 f v").1.matches("xadd foo 7-1 f v").count(), 3, "this one has it already");
+        assert_eq!(client.answer(1, "$3\r\n5-1"), "=$3\r\n5-1");
+        assert_eq!(client.ask("xadd foo 7-1 f v").matches("xadd foo 7-1 f v").count(), 3, "this one has it already");
     }
 
     #[test]
     fn another_replica_leads_while_the_first_one_is_away() {
-        let mut world = World::new(THREE, ConsistencyLevel::DcQuorum);
-        world.recorder.down = vec![2];
-        assert_eq!(world.ask("spop foo").1, "spop foo");
-        world.recorder = Recorder::default();
+        let mut client = Dialogue::new(THREE, ConsistencyLevel::DcQuorum);
+        client.recorder.down = vec![2];
+        assert_eq!(client.ask("spop foo"), "spop foo");
+        client.recorder = Recorder::default();
         // The node is up, but its datastore is not.
-        world.ask("spop foo");
-        assert_eq!(world.reply(0, "-ERR Storage: Datastore refused connection\r\n"), "spop foo");
-        assert_eq!(world.reply(1, "$1\r\na\r\n"), "1:SREM foo a | 2:SREM foo a");
-        let mut world = World::new(THREE, ConsistencyLevel::DcQuorum);
-        world.ask("spop foo");
-        assert_eq!(world.reply(0, "-WRONGTYPE x\r\n"), "=-WRONGTYPE x");
+        client.ask("spop foo");
+        assert_eq!(client.answer(0, "-ERR Storage: Datastore refused connection"), "spop foo");
+        assert_eq!(client.answer(1, "$1\r\na"), "1:SREM foo a | 2:SREM foo a");
+        let mut client = Dialogue::new(THREE, ConsistencyLevel::DcQuorum);
+        client.ask("spop foo");
+        assert_eq!(client.answer(0, "-WRONGTYPE x"), "=-WRONGTYPE x");
     }
 
     /// It takes writes, but may lack earlier ones.
     #[test]
     fn a_node_that_is_not_read_leads_nothing() {
-        let mut world = World::new("a/r3:2 a/r1:2 a/r2:2", ConsistencyLevel::DcOne);
-        assert_eq!(world.ask("lpop foo").1, "lpop foo");
-        world.coordinator.control.replication.lack(MissingData::Writes);
-        assert_eq!(world.ask("lpop other").1, "1:lpop other");
+        let mut client = Dialogue::new("a/r3:2 a/r1:2 a/r2:2", ConsistencyLevel::DcOne);
+        assert_eq!(client.ask("lpop foo"), "lpop foo");
+        client.coordinator.control.replication.lack(MissingData::Writes);
+        assert_eq!(client.ask("lpop other"), "1:lpop other");
         // The client gets this reply after that to its first command.
-        assert_eq!(world.reply(1, "$1\r\na\r\n"), "2:LREM other 1 a | LREM other 1 a");
+        assert_eq!(client.answer(1, "$1\r\na"), "2:LREM other 1 a | LREM other 1 a");
     }
 
     /// `SADD foo a` after an SPOP that removes `a`: another replica would add it first, and then remove it.
     #[test]
     fn later_requests_on_the_same_key_wait() {
-        let mut world = World::new(THREE, ConsistencyLevel::DcOne);
-        world.ask("spop foo");
+        let mut client = Dialogue::new(THREE, ConsistencyLevel::DcOne);
+        client.ask("spop foo");
         for line in ["sadd foo a", "smembers foo", "del x foo", "flushall"] {
-            assert_eq!(world.ask(line), (Admission::RetryLater, String::new()), "{line}");
+            assert_eq!(client.try_ask(line), (Admission::RetryLater, String::new()), "{line}");
         }
         for line in ["spop foo", "get other", "ping"] {
-            assert_eq!(world.ask(line).0, Admission::Accepted, "{line}");
+            assert_eq!(client.try_ask(line).0, Admission::Accepted, "{line}");
         }
-        assert!(world.reply(0, "$1\r\na\r\n").contains("SREM"));
-        assert_eq!(world.ask("sadd foo a").0, Admission::RetryLater, "of the second one");
-        assert!(world.reply(1, "$1\r\nb\r\n").contains("SREM"));
-        assert_eq!(world.ask("sadd foo a").0, Admission::Accepted);
+        assert!(client.answer(0, "$1\r\na").contains("SREM"));
+        assert_eq!(client.try_ask("sadd foo a").0, Admission::RetryLater, "of the second one");
+        assert!(client.answer(1, "$1\r\nb").contains("SREM"));
+        assert_eq!(client.try_ask("sadd foo a").0, Admission::Accepted);
     }
 
     #[test]
     fn a_plain_form_of_the_command_waits_as_well() {
-        let mut world = World::new(THREE, ConsistencyLevel::DcOne);
-        world.ask("set foo a nx");
-        assert_eq!(world.ask("set foo b").0, Admission::RetryLater);
-        assert_eq!(world.ask("set foo b nx").0, Admission::Accepted);
+        let mut client = Dialogue::new(THREE, ConsistencyLevel::DcOne);
+        client.ask("set foo a nx");
+        assert_eq!(client.try_ask("set foo b").0, Admission::RetryLater);
+        assert_eq!(client.try_ask("set foo b nx").0, Admission::Accepted);
     }
 
     /// With read repair, the records must be the same on all replicas, including the leader.
     #[test]
     fn with_read_repair_the_leader_records_the_time_too() {
-        let mut world = World::new(THREE, ConsistencyLevel::DcQuorum);
-        world.coordinator.control.switches.set_read_repairs(true);
-        assert_eq!(world.ask("spop foo").1, "2:spop foo");
-        let replayed = world.reply(0, "$1\r\na\r\n");
+        let mut client = Dialogue::new(THREE, ConsistencyLevel::DcQuorum);
+        client.coordinator.control.switches.set_read_repairs(true);
+        assert_eq!(client.ask("spop foo"), "2:spop foo");
+        let replayed = client.answer(0, "$1\r\na");
         assert_eq!(replayed.matches("foo ._rem-set ._add-set SREM 1 1001 a").count(), 3, "{replayed}");
-        assert_eq!(world.reply(1, ":0\r\n"), "");
-        assert_eq!(world.reply(2, ":1\r\n"), "");
-        assert_eq!(world.reply(3, ":1\r\n"), "=$1\r\na");
+        assert_eq!(client.answer(1, ":0"), "");
+        assert_eq!(client.answer(2, ":1"), "");
+        assert_eq!(client.answer(3, ":1"), "=$1\r\na");
     }
 
     #[test]
     fn a_script_that_was_killed_is_not_started_at_the_others() {
-        let mut world = World::new(THREE, ConsistencyLevel::DcOne);
-        assert_eq!(world.ask("fcall f 1 foo").1, "2:fcall f 1 foo");
-        assert!(world.reply(0, "-ERR Script killed by user with SCRIPT KILL...\r\n").starts_with("=-ERR"));
+        let mut client = Dialogue::new(THREE, ConsistencyLevel::DcOne);
+        assert_eq!(client.ask("fcall f 1 foo"), "2:fcall f 1 foo");
+        assert!(client.answer(0, "-ERR Script killed by user with SCRIPT KILL...").starts_with("=-ERR"));
     }
 }

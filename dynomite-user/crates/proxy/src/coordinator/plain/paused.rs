@@ -119,8 +119,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::coordinator::plan::route::{Origin, RouteSettings};
-    use crate::coordinator::testing::{Recorder, ask_in, coordinator};
+    use crate::coordinator::plan::route::RouteSettings;
+    use crate::coordinator::testing::{Recorder, ask_as_peer, ask_in, coordinator};
     use crate::coordinator::{Admission, Requester};
 
     const CLIENT: ClientId = ClientId(0);
@@ -142,26 +142,19 @@ mod tests {
             });
             (taken.unwrap(), said.said.join(" | "))
         };
-        let ask_as = |coordinator: &mut Coordinator, peer, line: &str| {
-            let said = ask_in(coordinator, Recorder::default(), line, |coordinator, request, recorder| {
-                coordinator.on_peer_request(peer, request, Origin::Execute, Moment(0), recorder);
-            });
-            said.said.join(" | ")
-        };
-        let ask_as_peer = |coordinator: &mut Coordinator, line: &str| ask_as(coordinator, PEER, line);
         assert_eq!(ask(&mut coordinator, "set k 1", 0).0, Admission::Accepted);
         let pause = "dyno_write_pause 7 a r3 0 100 wait";
-        assert_eq!(ask_as_peer(&mut coordinator, pause), "=+begins");
+        assert_eq!(ask_as_peer(&mut coordinator, PEER, pause), "=+begins");
         control.replication.write_pause.report(&reported, |_, scope| coordinator.writes_under_way(scope) + 2);
         // One request, and two frames in the datastore's queue.
-        assert_eq!(ask_as_peer(&mut coordinator, pause), "=+waits 3");
+        assert_eq!(ask_as_peer(&mut coordinator, PEER, pause), "=+waits 3");
         assert_eq!(ask(&mut coordinator, "set k 2", 0), (Admission::RetryLater, String::new()));
         assert_eq!(ask(&mut coordinator, "blpop k 0", 0).0, Admission::RetryLater);
         assert_eq!(ask(&mut coordinator, "get k", 0).0, Admission::Accepted);
-        assert_eq!(ask_as(&mut coordinator, OTHER_PEER, "del k l"), "del k l");
+        assert_eq!(ask_as_peer(&mut coordinator, OTHER_PEER, "del k l"), "del k l");
         let scopes = [PauseScope::All, PauseScope::Clients, PauseScope::of(Vec::new())];
         assert_eq!(scopes.map(|scope| coordinator.writes_under_way(&scope)), [2, 1, 0]);
-        assert!(ask_as_peer(&mut coordinator, "dyno_write_pause 0 a r3 0 1 wait").contains("invalid arguments"));
+        assert!(ask_as_peer(&mut coordinator, PEER, "dyno_write_pause 0 a r3 0 1 wait").contains("invalid arguments"));
 
         let mut recorder = Recorder::default();
         coordinator.on_wake(Moment(0), &mut recorder);
@@ -169,7 +162,7 @@ mod tests {
         assert_eq!(coordinator.wakes_at().map(|at| at <= Moment(0) + Duration::from_millis(100)), Some(true));
         coordinator.on_wake(Moment(0) + Duration::from_millis(100), &mut recorder);
         assert_eq!(recorder.resumed, [CLIENT.0]);
-        assert_eq!(ask_as_peer(&mut coordinator, pause), "=+expired");
+        assert_eq!(ask_as_peer(&mut coordinator, PEER, pause), "=+expired");
         assert_eq!(ask(&mut coordinator, "set k 2", 200_000_000).0, Admission::Accepted);
     }
 }

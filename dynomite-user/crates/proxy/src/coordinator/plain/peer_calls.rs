@@ -121,8 +121,8 @@ mod tests {
 
     use super::*;
     use crate::coordinator::Requester;
-    use crate::coordinator::plan::route::{Origin, RouteSettings};
-    use crate::coordinator::testing::{ask, coordinator};
+    use crate::coordinator::plan::route::RouteSettings;
+    use crate::coordinator::testing::{ask_as_peer, coordinator};
 
     #[test]
     fn a_node_that_is_not_read_is_a_source_while_there_are_hints_for_all_that_it_lacks() {
@@ -130,11 +130,7 @@ mod tests {
         let control = coordinator.control.clone();
         let mut is_read = |first: &str| {
             coordinator.connect(ClientId(0), Requester::Peer, Moment(0));
-            let [_, said] = [first, "dump k"].map(|line| {
-                ask(&mut coordinator, &[], line, |coordinator, request, recorder| {
-                    coordinator.on_peer_request(ClientId(0), request, Origin::Execute, Moment(0), recorder);
-                })
-            });
+            let [_, said] = [first, "dump k"].map(|line| ask_as_peer(&mut coordinator, ClientId(0), line));
             said == "dump k"
         };
         let source = "dyno_hints a r2 0 source";
@@ -153,9 +149,7 @@ mod tests {
         let mut coordinator = coordinator("a/r1:0 a/r2:0", RouteSettings::default());
         let control = coordinator.control.clone();
         (0..2).for_each(|client| coordinator.connect(ClientId(client), Requester::Peer, Moment(0)));
-        ask(&mut coordinator, &[], "dyno_write_pause 7 a r2 0 2000 wait", |coordinator, request, recorder| {
-            coordinator.on_peer_request(ClientId(0), request, Origin::Execute, Moment(0), recorder);
-        });
+        ask_as_peer(&mut coordinator, ClientId(0), "dyno_write_pause 7 a r2 0 2000 wait");
         coordinator.disconnect(ClientId(1));
         assert!(control.replication.write_pause.has(7));
         coordinator.disconnect(ClientId(0));
@@ -171,9 +165,7 @@ mod tests {
         let missed = |rack, key: &[u8]| (Arc::new(place(rack)), Missed::Key { key: key.into(), is_certain: true });
         control.replication.hints.add([missed("r2", b"k"), missed("r3", b"k")], 5);
         let mut check = |line: &str, expected: &str| {
-            let said = ask(&mut coordinator, &[], line, |coordinator, request, recorder| {
-                coordinator.on_peer_request(ClientId(0), request, Origin::Execute, Moment(0), recorder);
-            });
+            let said = ask_as_peer(&mut coordinator, ClientId(0), line);
             assert_eq!(said, expected, "{line}");
         };
         check("dyno_hints a r2 0 list 10", "=1 65 5 0 0 k");
