@@ -13,7 +13,8 @@ use dynomite_ring::{PeerId, Topology, snitch};
 use dynomite_state::{HintsCall, MissedAt, MissingData, PauseCall, PauseStatus, PauseStep};
 
 use super::catch_up::{BatchContext, CatchUpError, Digest, Healed, Replica, StaleKey, catch_up, postponed};
-use super::pass::{add_hints, in_order, named, receive_digests, request_digests};
+use super::digests::{receive_digests, request_digests};
+use super::pass::{add_hints, in_order, named};
 use super::restarts::uptime_in;
 use crate::conversation::{Conversation, error_of};
 use crate::environment::Environment;

@@ -58,6 +58,7 @@ mod among_c;
 pub(crate) mod catch_up;
 pub mod compare;
 pub(crate) mod copy;
+mod digests;
 pub(crate) mod functions;
 pub mod healer;
 pub mod job;
