@@ -80,6 +80,17 @@ pub fn compare<D: PartialEq>(held_at: &[(D, Option<&[u8]>)], right: Option<usize
     KeyComparison::Behind((0..all.len()).filter(|number| is_behind(&all[*number])).collect())
 }
 
+/// Returns true if a replica has the right state and no hint for the key. `behind`: the result of `compare` for `held_at`.
+pub(crate) fn has_source<D>(
+    held_at: &[(D, Option<&[u8]>)],
+    behind: &[usize],
+    has_hint: impl Fn(usize) -> bool,
+) -> bool {
+    // A replica that could not be asked is not among those behind, but it may have any state.
+    let is_right = |number: usize| held_at[number].1.is_some() && !behind.contains(&number);
+    (0..held_at.len()).any(|number| is_right(number) && !has_hint(number))
+}
+
 /// Returns true if two digests are of different content. The times of writes do not matter.
 pub fn differ(one: &[u8], other: &[u8]) -> bool {
     one.split(|byte| *byte == b'@').next() != other.split(|byte| *byte == b'@').next()
@@ -130,6 +141,15 @@ mod tests {
             .into_iter()
             .map(|(datacenter, held)| (datacenter, (held != "-").then(|| held.trim_start_matches('!').as_bytes())));
         assert_eq!(compare(&replicas.collect::<Vec<_>>(), right), expected, "{held:?}");
+    }
+
+    #[test]
+    fn a_replica_that_was_not_asked_is_no_source() {
+        let held = [Some("a@0"), Some("a@0"), Some("a@0"), Some("b@0"), None].map(|held| (0, held.map(str::as_bytes)));
+        assert_eq!(compare(&held, None), KeyComparison::Behind(vec![3]));
+        for (hinted, expected) in [(&[0, 1][..], true), (&[0, 1, 2], false)] {
+            assert_eq!(has_source(&held, &[3], |number| hinted.contains(&number)), expected, "{hinted:?}");
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use dynomite_ring::{Node, PeerId, Place, Rack, Token, Topology};
 use dynomite_state::Missed;
 
 use super::catch_up::{BatchContext as _, Digest};
-use super::compare::{KeyComparison, compare, differ, is_compared, is_missing, shown};
+use super::compare::{KeyComparison, compare, differ, has_source, is_compared, is_missing, shown};
 use super::digests::{receive_digests, request_digests};
 use super::session::HealingSession;
 use crate::conversation::Conversation;
@@ -284,9 +284,7 @@ impl HealingSession<'_> {
                 }
                 comparison => comparison,
             };
-            // A majority that is known to have missed writes must not overrule the replica from which it will get them.
-            let may_be_right = |one: usize| !hinted.contains(&(at, replicas[one]));
-            let has_source = |behind: &[usize]| (0..held.len()).any(|one| !behind.contains(&one) && may_be_right(one));
+            let has_hint = |number: usize| hinted.contains(&(at, replicas[number]));
             match comparison {
                 KeyComparison::Equal => continue,
                 KeyComparison::Undecided if pass.restores && own.is_some_and(is_missing) => {
@@ -303,7 +301,8 @@ impl HealingSession<'_> {
                         );
                     }
                 }
-                KeyComparison::Behind(behind) if !pass.is_dry && has_source(&behind) => {
+                // A majority that is known to have missed writes must not overrule the replica from which it will get them.
+                KeyComparison::Behind(behind) if !pass.is_dry && has_source(&held, &behind, has_hint) => {
                     let nodes = behind.iter().filter_map(|number| topology.node(replicas[*number]));
                     add_hints(self.environment, key, nodes);
                 }
