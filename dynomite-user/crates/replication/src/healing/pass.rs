@@ -259,7 +259,7 @@ impl HealingSession<'_> {
         let right = pass.from.map(|rack| rack.nodes(topology));
         // A key that several nodes have is found several times.
         let new: Vec<Key> = keys.difference(&found.differing).cloned().collect();
-        let uses_hints = !new.is_empty() && right.is_none() && !pass.restores;
+        let uses_hints = !new.is_empty() && !pass.is_dry && right.is_none() && !pass.restores;
         let stale = if uses_hints { self.batch(&[]).behind(&new)? } else { Vec::new() };
         let exact = stale.iter().filter(|one| !one.at.is_of_any_key());
         let hinted: BTreeSet<_> = exact.map(|one| (one.key, one.replica)).collect();
