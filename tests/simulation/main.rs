@@ -229,6 +229,14 @@ mod tests {
         assert!(failures.is_empty(), "{failures:?}");
     }
 
+    /// A member stops while a node copies a key through the log, so that node keeps a hint for itself.
+    #[test]
+    fn a_node_with_the_log_copies_the_keys_of_its_own_hints() {
+        let Results { failures, .. } =
+            play([910001002].into_iter(), 1, Options { changes_mode: true, ..Options::default() });
+        assert!(failures.is_empty(), "{failures:?}");
+    }
+
     /// One of a datacenter's two racks is catching up, and the other one is cut off.
     #[test]
     fn a_quorum_read_stays_in_its_datacenter() {

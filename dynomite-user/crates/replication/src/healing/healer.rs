@@ -152,11 +152,13 @@ impl Healer {
     ) -> Result<(), String> {
         let (shared, own) = (environment.shared(), Place::of(environment.topology().own()));
         shared.datastore.leave_datastore_to_log();
+        // No other node offers this one its own hints, such as that of a key whose copy has failed.
+        let heals = wanted.heals || shared.hints.backlog(&own).keys > 0;
         let done = match &wanted.repair {
             Some(ComparisonJob::Rebuild) => rebuild::by_log(environment).map(|()| shared.has(MissingData::Keys)),
             Some(repair) => self.compare(environment, tasks, repair),
             None if environment.settings().protocol == Protocol::Memcache => return Ok(()),
-            None if wanted.heals => HealingSession::open(environment).and_then(|mut session| session.heal()).map(drop),
+            None if heals => HealingSession::open(environment).and_then(|mut session| session.heal()).map(drop),
             None => Ok(()),
         };
         environment.stats().set(Stat::comparing, 0);
