@@ -131,6 +131,16 @@ mod tests {
         }
     }
 
+    /// Only the other datacenter executes the write, and the client gets an error.
+    #[test]
+    fn a_write_at_dc_one_is_refused_without_a_replica_of_its_datacenter() {
+        let mut client = Dialogue::new("a/r1:2147483648 a/r1:4294967295 b/x:0", DcOne);
+        client.recorder.down = vec![1];
+        assert_eq!(client.ask("set foo v"), "2>set foo v");
+        assert!(client.answer(0, "+OK").starts_with("=-ERR"));
+        check(&mut client, &["1 missed: no_quorum"]);
+    }
+
     #[test]
     fn an_error_is_an_answer_unless_others_succeed() {
         let mut client = Dialogue::new(TOPOLOGY, DcQuorum);

@@ -227,11 +227,16 @@ impl Plan {
         self.targets.iter().filter(move |target| target.datacenter == datacenter)
     }
 
-    /// Returns true if a quorum is needed, and this datacenter has none without the targets with these numbers.
+    /// Returns true if this datacenter cannot confirm a write without the targets with these numbers.
     pub(crate) fn lacks_quorum_without(&self, failed: impl Iterator<Item = u8>) -> bool {
         let failed = failed.filter_map(|number| self.targets.get(usize::from(number)));
-        self.need != Need::One
-            && failed.filter(|target| target.datacenter == 0).count() * 2 >= self.in_datacenter(0).count()
+        let (failed, replicas) =
+            (failed.filter(|target| target.datacenter == 0).count(), self.in_datacenter(0).count());
+        if self.need == Need::One {
+            // A plan without another datacenter may be that of a forwarder, whose sender has acknowledged the write.
+            return failed == replicas && self.targets.len() > replicas;
+        }
+        failed * 2 >= replicas
     }
 
     /// Returns the standby for the target at `index`.
