@@ -237,6 +237,14 @@ mod tests {
         assert!(failures.is_empty(), "{failures:?}");
     }
 
+    /// The log ends while one replica lacks a write, the leader has an open decision, and the third one is cut off.
+    #[test]
+    fn the_end_of_the_log_prefers_no_replica_that_lacks_a_write() {
+        let Results { failures, .. } =
+            play([910000172].into_iter(), 1, Options { changes_mode: true, ..Options::default() });
+        assert!(failures.is_empty(), "{failures:?}");
+    }
+
     /// One of a datacenter's two racks is catching up, and the other one is cut off.
     #[test]
     fn a_quorum_read_stays_in_its_datacenter() {

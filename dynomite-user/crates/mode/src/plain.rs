@@ -45,7 +45,10 @@ impl ToPlain {
         let Some(keys) = keys else { return hints.add([(place, Missed::Unknown(UnknownCause::MissedWrites))], now) };
         let key = |key: &[u8]| if key == FUNCTIONS { FUNCTIONS_HINT.into() } else { key.into() };
         let keys = keys.filter(|key| *key != FUNCTIONS || !self.cluster.has_memcached());
-        hints.add(keys.map(|one| (place.clone(), Missed::Key { key: key(one), is_certain: true })), now);
+        // This replica may have too much instead of too little, such as an open decision. If all replicas get hints, it must
+        // not lose against one that lacks an acknowledged write.
+        let is_certain = *place != Place::of(self.cluster.topology().own());
+        hints.add(keys.map(|one| (place.clone(), Missed::Key { key: key(one), is_certain })), now);
     }
 
     /// Notes what this node's datastore lacks at the end of the log.
