@@ -245,6 +245,13 @@ mod tests {
         assert!(failures.is_empty(), "{failures:?}");
     }
 
+    /// A replica is rebuilt because its hints were dropped. The source lacks a write whose coordinator has crashed.
+    #[test]
+    fn a_rebuild_after_dropped_hints_keeps_the_keys_that_were_not_missed() {
+        let Results { failures, .. } = play([910000717].into_iter(), 1, Options::default());
+        assert!(failures.is_empty(), "{failures:?}");
+    }
+
     /// One of a datacenter's two racks is catching up, and the other one is cut off.
     #[test]
     fn a_quorum_read_stays_in_its_datacenter() {

@@ -45,6 +45,10 @@ pub trait BatchContext {
     fn awaits_hints(&self) -> bool {
         false
     }
+    /// Returns true if `behind` has the answers of all members.
+    fn has_all_hints(&self) -> bool {
+        true
+    }
     /// Returns all replicas of a key, the preferred source first.
     fn replicas(&self, key: &[u8]) -> Vec<Replica>;
     /// Asks all these replicas at once. Returns for each of them a digest of each of its keys.
@@ -165,8 +169,15 @@ fn behind_by_key(keys: &[Key], around: &mut impl BatchContext) -> Result<Vec<Vec
 /// Chooses the source of each key. The number of questions does not depend on that of the keys, since writes wait meanwhile.
 fn origins(keys: &[Key], target: PeerId, around: &mut impl BatchContext) -> Result<Vec<KeySource>, String> {
     let (behind, awaits_hints) = (behind_by_key(keys, around)?, around.awaits_hints());
+    let has_all_hints = around.has_all_hints();
     let (mut origins, mut unclear, mut asked) = (Vec::new(), Vec::new(), BTreeMap::<PeerId, Vec<&[u8]>>::new());
     for (number, key) in keys.iter().enumerate() {
+        // A rebuild after dropped hints also finds keys of which the target has missed nothing. The source may lack their writes
+        // without a hint, if their coordinator has crashed. Only a comparison of all replicas may decide that.
+        if has_all_hints && behind[number].iter().all(|(peer, _)| *peer != target) {
+            origins.push(KeySource::Keep);
+            continue;
+        }
         let replicas = around.replicas(key);
         origins.push(origin(target, &replicas, &behind[number], awaits_hints));
         if origins[number] == KeySource::Unclear {

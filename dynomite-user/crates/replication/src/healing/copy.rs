@@ -185,7 +185,11 @@ impl BatchContext for Batch<'_> {
     }
 
     fn awaits_hints(&self) -> bool {
-        !self.environment.shared().lacks_anything() && !are_all(self.environment, self.members)
+        !self.environment.shared().lacks_anything() && !self.has_all_hints()
+    }
+
+    fn has_all_hints(&self) -> bool {
+        are_all(self.environment, self.members)
     }
 
     fn replicas(&self, key: &[u8]) -> Vec<Replica> {

@@ -324,6 +324,15 @@ fn every_replica_gets_every_write_once() {
 }
 
 #[test]
+fn a_key_without_a_hint_is_not_replaced() {
+    // The first replica misses no write, and without a pause no batch fails.
+    let mut world = World::new(1, Mistake::NoPause);
+    let (scope, started) = (PauseScope::of(vec![Token(0)]), world.now);
+    let healed = catch_up(&[name(0)], PeerId::SELF, &mut Batch { world: &mut world, own: 0, id: 1, scope, started });
+    assert_eq!(healed.map(|healed| (healed.kept, healed.copied)), Ok((1, 0)));
+}
+
+#[test]
 fn planted_bugs_are_found() {
     use Mistake::{AnySource, IgnoresExpired, IgnoresQueued, NoPause};
     for mistake in [NoPause, IgnoresQueued, IgnoresExpired, AnySource] {
