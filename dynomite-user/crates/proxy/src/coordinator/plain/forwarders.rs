@@ -22,6 +22,7 @@ use crate::coordinator::context::Context;
 use crate::coordinator::effects::{Ask, Effects};
 use crate::coordinator::plan::failovers::Failovers;
 use crate::coordinator::plan::route::{Plan, Target};
+use crate::coordinator::run::fan_out::FanOut;
 use crate::coordinator::run::in_flight::Ticket;
 
 #[derive(Default)]
@@ -54,6 +55,20 @@ impl Forwarders {
         {
             cx.stats.bump(Stat::orders_in_doubt);
             plan.in_datacenter(target.datacenter).for_each(|replica| cx.effects.in_doubt(replica.peer, frame));
+        }
+    }
+}
+
+/// A write has failed, so its client may write again through another node. A forwarder replies before all replicas of its
+/// datacenter have, and does not withdraw the write from the others. They may get it after the next one.
+pub(crate) fn on_failed_write(fan: &FanOut, cx: &mut Context<'_, impl Effects>) {
+    let (plan, frame) = fan.written();
+    // The datacenter of a forwarder that has not replied has its hints already.
+    for forwarder in fan.gather.replied().filter(|target| target.ask == Ask::Forward) {
+        let others = || plan.in_datacenter(forwarder.datacenter).filter(|replica| replica.peer != forwarder.peer);
+        cx.stats.add(Stat::orders_in_doubt, others().next().is_some().into());
+        for replica in others() {
+            cx.effects.in_doubt(replica.peer, frame);
         }
     }
 }

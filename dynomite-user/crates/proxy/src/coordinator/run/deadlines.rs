@@ -14,8 +14,9 @@
 //!    (`Effects::withdraw`). A reset discards what the other machine has not received, and makes it leave unread what
 //!    its process has not read.
 //!
-//! After that nothing of the write is on its way to a node. A packet that left just before the reset arrives before anything
-//! that the client does after it has the error, unless a later packet overtakes it on another way.
+//! After that nothing of the write is on its way from this node. A packet that left just before the reset arrives before anything
+//! that the client does after it has the error, unless a later packet overtakes it on another way. A forwarder may still be
+//! delivering the write in its datacenter, so the other replicas there get a hint (`plain::forwarders`).
 //!
 //! The second rule alone is not enough. Three racks, `dc_safe_quorum`; node A is cut off from C:
 //!
@@ -381,6 +382,19 @@ mod tests {
         assert_eq!(client.at(1199), "");
         let error = "=-ERR Peer: Peer Node refused connection (DC_SAFE_QUORUM needs 2 of 3 racks of a, 1 answered";
         assert_eq!(client.at(1200), format!("withdraw from 1 | withdraw from 2 | {error}; {missing}"));
+    }
+
+    #[test]
+    fn a_failed_write_leaves_the_replicas_behind_its_forwarder_in_doubt() {
+        for (down, reply, expected) in [(vec![1], "=+OK", &[][..]), (vec![1, 2], "=-ERR", &["4 in doubt"])] {
+            let mut client = Dialogue::new(FAR, DcQuorum);
+            client.recorder.down = down;
+            client.ask("set k v");
+            let said: String = (0..client.recorder.legs.len()).map(|leg| client.answer(leg, "+OK")).collect();
+            assert!(said.starts_with(reply), "{said}");
+            client.recorder.counted.retain(|line| line.ends_with("in doubt"));
+            assert_eq!(client.recorder.counted, expected);
+        }
     }
 
     #[test]

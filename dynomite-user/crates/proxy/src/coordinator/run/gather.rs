@@ -28,7 +28,7 @@ use dynomite_ring::{ConsistencyLevel, PeerId, Topology};
 use smallvec::SmallVec;
 
 use crate::coordinator::plain::per_element;
-use crate::coordinator::plan::route::{Need, Plan, TargetRole};
+use crate::coordinator::plan::route::{Need, Plan, Target, TargetRole};
 pub use by_leader::Leaders;
 use count::VoteCount;
 
@@ -322,6 +322,12 @@ impl Gather {
     pub fn waiting(&self) -> impl Iterator<Item = u8> + '_ {
         let waiting = self.votes.iter().enumerate().filter(|(_, vote)| **vote == Vote::Waiting);
         waiting.filter_map(|(at, _)| u8::try_from(at).ok())
+    }
+
+    /// Returns the targets that have answered, whether their replies count or not.
+    pub(crate) fn replied(&self) -> impl Iterator<Item = &Target> {
+        let has_replied = |vote: &Vote| matches!(vote, Vote::Answered(_) | Vote::Overtaken(_) | Vote::Dropped);
+        self.plan.targets.iter().zip(&self.votes).filter(move |(_, vote)| has_replied(vote)).map(|(target, _)| target)
     }
 
     /// Returns true if a target has neither answered nor failed.

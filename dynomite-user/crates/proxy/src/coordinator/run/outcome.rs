@@ -8,6 +8,7 @@ use dynomite_state::{REPLY_REFUSED, UNIT_BYTES};
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::context::Context;
 use crate::coordinator::effects::Effects;
+use crate::coordinator::plain::forwarders;
 use crate::coordinator::plain::repair::RepairEvent;
 use crate::coordinator::plan::route::{self, TargetRole};
 use crate::coordinator::plan::suspects::Standing;
@@ -144,6 +145,10 @@ impl Flight {
     pub fn lose(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Step<'static> {
         let Some(entry) = self.tickets.get_mut(ticket) else { return Step::Waiting };
         let Work::FanOut(fan) = &entry.work else { return Step::Waiting };
+        // With the times of read repair a replica skips a late write.
+        if entry.kind == Kind::Write && fan.repair.is_none() {
+            forwarders::on_failed_write(fan, cx);
+        }
         let mut error = cx.buffers.empty();
         fan.gather.explain(fan.level, cx.topology, cx.settings.protocol, &mut error);
         cx.stats.bump(Stat::quorum_lost);
