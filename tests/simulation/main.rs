@@ -252,6 +252,14 @@ mod tests {
         assert!(failures.is_empty(), "{failures:?}");
     }
 
+    /// A forwarder is paused. Its sender resets the link, and another replica copies the keys of the unread writes.
+    #[test]
+    fn a_paused_node_executes_nothing_from_a_link_that_was_reset() {
+        let Results { failures, .. } =
+            play([910001161].into_iter(), 1, Options { changes_mode: true, ..Options::default() });
+        assert!(failures.is_empty(), "{failures:?}");
+    }
+
     /// One of a datacenter's two racks is catching up, and the other one is cut off.
     #[test]
     fn a_quorum_read_stays_in_its_datacenter() {

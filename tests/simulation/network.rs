@@ -64,6 +64,8 @@ struct Conn {
     ends: [End; 2],
     /// Data sent to this end from now on is lost.
     cut: [bool; 2],
+    /// One end was closed by `abort`.
+    is_aborted: bool,
     /// Data in transit to each end, in order. There are at least as many entries as scheduled arrivals.
     queues: [VecDeque<Notice>; 2],
     /// Arrival time of the latest data for each end.
@@ -145,7 +147,13 @@ impl Network {
     pub fn dial(&mut self, from: MachineId, holder: Holder, to: MachineId, port: Port, now: Moment) -> ConnId {
         let conn = ConnId(self.conns.len() as u32);
         let ends = [End { place: from, holder: Some(holder), open: true }, End { place: to, holder: None, open: true }];
-        self.conns.push(Conn { ends, cut: [false; 2], queues: Default::default(), last_at: [Moment(0); 2] });
+        self.conns.push(Conn {
+            ends,
+            cut: [false; 2],
+            is_aborted: false,
+            queues: Default::default(),
+            last_at: [Moment(0); 2],
+        });
         self.post(conn, 1, Notice::Knock(port), now);
         conn
     }
@@ -191,6 +199,7 @@ impl Network {
         }
         let is_cut = self.paths.get(&(ends[side].place, ends[1 - side].place)).is_some_and(|path| path.cuts > 0);
         self.conns[conn.0 as usize].ends[side].open = false;
+        self.conns[conn.0 as usize].is_aborted = true;
         if is_cut || self.random.one_in(2) {
             self.lose(conn, 1 - side);
         }
@@ -275,8 +284,17 @@ impl Network {
         self.paused.entry(machine).or_default();
     }
 
-    pub fn resume(&mut self, machine: MachineId, now: Moment) {
-        for due in self.paused.remove(&machine).unwrap_or_default() {
+    /// `heeds_reset` returns true for the connections that the node does not read once they are reset.
+    pub fn resume(&mut self, machine: MachineId, now: Moment, heeds_reset: impl Fn(ConnId) -> bool) {
+        let held = self.paused.remove(&machine).unwrap_or_default();
+        for &due in &held {
+            let (id, side) = due;
+            let conn = &self.conns[id.0 as usize];
+            // The kernel has taken everything during the pause, so the first poll reports the reset together with the data.
+            let has_arrived = || held.iter().filter(|other| **other == due).count() >= conn.queues[side].len();
+            if conn.is_aborted && heeds_reset(id) && has_arrived() {
+                self.lose(id, side);
+            }
             self.schedule((machine, machine), due, now);
         }
     }

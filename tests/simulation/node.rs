@@ -200,6 +200,12 @@ impl Node {
         self.conns.insert(stream, conn);
     }
 
+    /// Returns true if the worker reads the requests of a peer from this connection.
+    pub fn serves_peer(&self, conn: ConnId) -> bool {
+        let token = self.streams.get(&conn).and_then(|stream| self.worker.io.registry.token_of(*stream));
+        matches!(token, Some(PollToken::Client(index)) if matches!(self.worker.io.clients[index].role, Role::Peer(_)))
+    }
+
     pub fn on_notice(&mut self, conn: ConnId, notice: Notice, now: Moment) -> Vec<NetworkRequest> {
         let Some(&stream) = self.streams.get(&conn) else {
             let Some(writer) = &mut self.writer else { return Vec::new() };
@@ -211,12 +217,11 @@ impl Node {
         if let (Some(PollToken::Peer(link)), Notice::Bytes(bytes), Some(canary)) = (token, &notice, self.canary) {
             self.misuse_reply(canary, link, bytes);
         }
-        let clients = &self.worker.io.clients;
-        let input = match (&notice, token) {
-            (Notice::Bytes(bytes), _) => Input::Bytes(bytes),
-            (Notice::Connected, _) => Input::Connected,
+        let input = match &notice {
+            Notice::Bytes(bytes) => Input::Bytes(bytes),
+            Notice::Connected => Input::Connected,
             // Nodes end their links with a reset.
-            (_, Some(PollToken::Client(index))) if matches!(clients[index].role, Role::Peer(_)) => Input::Reset,
+            _ if self.serves_peer(conn) => Input::Reset,
             _ => Input::Closed,
         };
         if let Input::Closed | Input::Reset = input {

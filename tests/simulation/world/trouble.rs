@@ -81,7 +81,8 @@ impl World {
             }
             Fault::Pause { node, .. } => {
                 self.members[node].is_paused = false;
-                self.network.resume(place(node), self.now);
+                let paused = self.members[node].node.as_ref();
+                self.network.resume(place(node), self.now, |conn| paused.is_some_and(|node| node.serves_peer(conn)));
                 self.members[node].look_ahead();
             }
             Fault::Partition { nodes, .. } => {
