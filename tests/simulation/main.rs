@@ -260,6 +260,14 @@ mod tests {
         assert!(failures.is_empty(), "{failures:?}");
     }
 
+    /// A node crashes just after the change to the log. Its rebuild asks a replica that lacks a key, which a third one has.
+    #[test]
+    fn a_rebuild_after_the_change_to_the_log_deletes_no_key_elsewhere() {
+        let Results { failures, .. } =
+            play([910001250].into_iter(), 1, Options { changes_mode: true, ..Options::default() });
+        assert!(failures.is_empty(), "{failures:?}");
+    }
+
     /// One of a datacenter's two racks is catching up, and the other one is cut off.
     #[test]
     fn a_quorum_read_stays_in_its_datacenter() {

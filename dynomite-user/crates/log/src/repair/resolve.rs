@@ -224,7 +224,8 @@ fn resolve_copy(local: &Local, remote: Remote) -> Resolution {
         // This datastore may be the only one that has got the extension in time.
         Resolution::ReadDeadline
     } else if is_missing && local.uniqueness == Some(Uniqueness::BeforeLog) && !local.causes.are_recorded() {
-        Resolution::KeepLocal(Cause::Unlogged)
+        // Another replica may have listed the key. If it is missing here too, its image would delete it there.
+        if is_examined { Resolution::KeepLocal(Cause::Unlogged) } else { Resolution::ReadValue }
     } else {
         Resolution::TakeRemote
     }

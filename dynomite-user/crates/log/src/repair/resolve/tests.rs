@@ -181,6 +181,20 @@ fn no_copy_replaces_an_unlogged_write_unread() {
 }
 
 #[test]
+fn a_key_from_before_the_log_gets_an_image_only_if_it_exists() {
+    let causes = Causes::default().with(Cause::Rebuild);
+    let local = Local { causes, uniqueness: Some(Uniqueness::BeforeLog), ..senders()[0] };
+    let missing = Presence::Missing(Absence::Deleted);
+    let remote = Remote { presence: missing, ..remotes()[0] };
+    assert_eq!(resolve(&local, Evidence::Copy(remote)), Resolution::ReadValue);
+    let after_read = |own| resolve(&local, Evidence::Value { own, remote, is_equal: own == missing });
+    assert_eq!(
+        [missing, Presence::Lasting].map(after_read),
+        [Resolution::Agree, Resolution::KeepLocal(Cause::Unlogged)]
+    );
+}
+
+#[test]
 fn an_equal_value_gets_an_image_if_an_effect_may_have_replaced_its_unlogged_write() {
     let evidence = Evidence::Value { own: Presence::Lasting, remote: remotes()[0], is_equal: true };
     let local = Local { uniqueness: Some(Uniqueness::Unlogged), ..senders()[0] };
