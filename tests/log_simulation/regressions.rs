@@ -199,6 +199,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     // A counter is created again by a clock that is ahead, while slower clocks still have its previous life.
     (STABLE + 2_710_002_926, &[], &[Branch::OutlivedLife]),
     (STABLE + 1_910_006_627, &[], &[Branch::OutlivedLife]),
+    // Both nodes lose their logs, and the first one's datastore has the same entries and a void write.
+    (STABLE + 3_410_003_954, &[], &[]),
     (STABLE + 1_610_000_003, &[], &[Branch::SilentSource]),
     (STABLE + 1, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
 ];

@@ -29,7 +29,7 @@ pub struct Marker {
 }
 
 /// The facts with which a datastore's last writes can be kept after the loss of their log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Author {
     /// `Settings::cluster`.
     pub cluster: u32,

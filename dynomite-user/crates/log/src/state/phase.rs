@@ -274,6 +274,16 @@ impl Phase {
         // The marker of a flushed datastore still names all entries.
         let is_flushed = |marker: &Marker| marker.author.is_some_and(|author| author.flushes.is_suspect);
         let whole = marker.as_ref().filter(|marker| marker.is_whole && !is_flushed(marker));
+        let has_wrong_keys = whole.and_then(|marker| marker.author).is_some_and(|author| author.has_wrong_keys);
+        let keys = if *is_newcomer && unmarked.entries.is_empty() {
+            // The keys of a newcomer belong to other shards, unless a flush has deleted only the marker of this one.
+            0
+        } else if has_wrong_keys {
+            // The keys decide between datastores with the same entries. A source would spread its void writes.
+            keys / 2
+        } else {
+            *keys
+        };
         match self.stage {
             Stage::Whole => Content::Whole,
             Stage::Foreign => Content::Unknown,
@@ -287,8 +297,7 @@ impl Phase {
                     }
                     reached.beyond(&Vector::default())
                 }),
-                // The keys of a newcomer belong to other shards, unless a flush has deleted only the marker of this one.
-                keys: if *is_newcomer && unmarked.entries.is_empty() { 0 } else { *keys },
+                keys,
             },
         }
     }
@@ -392,6 +401,24 @@ impl Phase {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::marker::Author;
+    use crate::model::position::Origin;
+    use crate::state::standing::score;
+
+    #[test]
+    fn a_datastore_with_wrong_keys_gives_way_only_to_one_with_the_same_entries() {
+        let rank = |entries, keys, has_wrong_keys| {
+            let author = Some(Author { has_wrong_keys, ..Author::default() });
+            let marker =
+                Marker { is_whole: true, applied: Vector::of(Origin(1), entries), author, ..Marker::default() };
+            let mut phase = Phase::new(false);
+            phase.set_survey(Survey { marker: Some(marker), keys, ..Survey::default() });
+            score(phase.content(&Vector::default()))
+        };
+        assert!(rank(52, 12, true) < rank(52, 11, false));
+        assert!(rank(53, 11, true) > rank(52, 11, false));
+        assert!(rank(52, 11, true) > rank(52, 2, false));
+    }
 
     #[test]
     fn a_datastore_that_loses_its_keys_after_its_marker_ranks_last() {
