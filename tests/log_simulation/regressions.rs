@@ -201,6 +201,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 1_910_006_627, &[], &[Branch::OutlivedLife]),
     // Both nodes lose their logs, and the first one's datastore has the same entries and a void write.
     (STABLE + 3_410_003_954, &[], &[]),
+    // A returning replica skips decisions, and takes a value from which its own reduced write was left out.
+    (STABLE + 3_510_001_349, &[], &[Branch::StaleAfterCopy]),
     (STABLE + 1_610_000_003, &[], &[Branch::SilentSource]),
     (STABLE + 1, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
 ];

@@ -59,6 +59,8 @@ pub enum Branch {
     FlushedMarker,
     /// A key's next life begins while this datastore's slower clock has not ended the previous one.
     OutlivedLife,
+    /// A key that lacks skipped decisions gets a copy that lacks writes, too.
+    StaleAfterCopy,
 }
 
 /// The rare events at the writers of one thread.

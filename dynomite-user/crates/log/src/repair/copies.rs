@@ -308,6 +308,8 @@ impl Repair {
         cx: &mut Context,
     ) {
         let was_remote = self.queue.get(key).is_some_and(|repair| repair.causes.has(Cause::Remote));
+        let was_stale = self.queue.stale().get(key) > Some(Staleness::Prevails);
+        let was_tainted = self.queue.trouble(key) == Some(Trouble::Tainted);
         // A decision that was rolled back during the batch may have made the value wrong again.
         if !is_overtaken {
             self.queue.on_new_value(key, Exit::Restored, cx);
@@ -316,6 +318,12 @@ impl Repair {
             self.queue.suspect(key, Cause::of(trouble), cx);
             if was_remote && trouble == Trouble::Lacks {
                 self.queue.suspect(key, Cause::Remote, cx);
+            }
+            // A tainted key also takes the value of a sender that could not merge its writes. Without its staleness that value
+            // could return to the sender as the right one, and no replica would report the loss.
+            if was_stale && was_tainted && trouble == Trouble::Lacks {
+                Branch::StaleAfterCopy.record_if(|| true);
+                self.queue.mark_as_stale(key, Staleness::Behind, &Vector::default(), cx.now);
             }
         }
         self.queue.learn(key, Facts::AGREED, true);
