@@ -5,7 +5,7 @@ use dynomite_log::rules::Rule;
 use dynomite_tests::resp::words;
 
 use crate::datastore::OWN_DATABASE;
-use crate::histories::{QUORUM, cluster, isolate, values, with_and_without};
+use crate::histories::{QUORUM, cluster, isolate, status, stop, values, with_and_without};
 use crate::shards::ask;
 use crate::world::World;
 
@@ -154,4 +154,23 @@ fn an_entry_that_waits_for_a_lost_one_ends_with_its_process() {
     });
     assert_eq!(with, ["1002"; 3]);
     assert_ne!(without, with);
+}
+
+#[test]
+fn the_only_replica_of_a_datacenter_seals_no_decision_that_the_others_lack() {
+    for is_cut_off in [false, true] {
+        let mut world = cluster(&[1, 1], true);
+        if is_cut_off {
+            isolate(&mut world, 0);
+        }
+        assert_eq!(ask(&mut world, 0, 0, &format!("{QUORUM};INCR n")), "+OK\r\n:1\r\n");
+        world.run(1500);
+        stop(&mut world, 0);
+        assert_eq!(world.has_marker(0, |marker| marker.is_sealed), !is_cut_off);
+        let rebuilds = status(&world, 1).counts.rebuilds;
+        world.cuts.clear();
+        world.start(0);
+        world.run(5000);
+        assert_eq!((values(&mut world, "n").concat(), status(&world, 1).counts.rebuilds), ("11".to_owned(), rebuilds));
+    }
 }

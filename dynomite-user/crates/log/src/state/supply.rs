@@ -145,14 +145,16 @@ impl ReplicaState {
         let has_own = |member: &Member| {
             view.peers.last_report(member.id).is_some_and(|report| report.logged.includes(&self.own_entries()))
         };
-        // A follower commits before its leader does. A leader that has lost its term never learns of that commit.
         let mut elsewhere = Vector::default();
         view.others()
             .filter_map(|member| view.peers.last_report(member.id))
             .for_each(|one| elsewhere.join(&one.logged));
         let is_own_commit =
             |entry: &Arc<Entry>| entry.origin == self.election.base().stream && !entry.effects.is_empty();
-        let has_own_commit = self.election.leader(view).is_none() && self.log.beyond(&elsewhere).any(is_own_commit);
+        // A follower commits before its leader does. A leader that has lost its term never learns of that commit. The only
+        // voter of a datacenter commits without any other replica.
+        let may_commit_alone = self.election.leader(view).is_none() || self.election.voters().len() == 1;
+        let has_own_commit = may_commit_alone && self.log.beyond(&elsewhere).any(is_own_commit);
         let is_shared = view.others().any(has_own) && !has_own_commit || view.others().next().is_none();
         let is_final = !has_dirty_keys && self.reached(&self.applied) == self.applied;
         self.phase.is_whole() && is_final && is_shared && !self.awaits_witnesses(view)
