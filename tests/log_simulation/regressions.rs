@@ -203,6 +203,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 3_410_003_954, &[], &[]),
     // A returning replica skips decisions, and takes a value from which its own reduced write was left out.
     (STABLE + 3_510_001_349, &[], &[Branch::StaleAfterCopy]),
+    // Both sides of a long outage have written a key, and the side with the last write has evicted it.
+    (STABLE + 3_710_001_518, &[], &[]),
     (STABLE + 1_610_000_003, &[], &[Branch::SilentSource]),
     (STABLE + 1, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
 ];

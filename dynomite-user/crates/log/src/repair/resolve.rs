@@ -249,7 +249,7 @@ fn resolve_alone(local: &Local, may_yield: bool, is_catching_up: bool) -> Resolu
     // A value whose last write is the rolled back one is better than one that may have a write twice.
     let is_spoiled =
         local.causes.trouble() == Some(Trouble::Tainted) && (local.facts.contains(Facts::SPOILED) || is_catching_up);
-    let lacks_last_write = local.staleness.is_some_and(|staleness| staleness != Staleness::Ahead);
+    let lacks_last_write = matches!(local.staleness, Some(Staleness::Behind | Staleness::Awaited | Staleness::Decided));
     if may_yield && (is_spoiled || lacks_last_write) {
         Resolution::Wait
     } else if local.facts.contains(Facts::PREVAILED) {

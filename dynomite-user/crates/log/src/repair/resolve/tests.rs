@@ -203,6 +203,16 @@ fn an_equal_value_gets_an_image_if_an_effect_may_have_replaced_its_unlogged_writ
 }
 
 #[test]
+fn the_side_with_the_last_write_does_not_wait_for_the_other_one() {
+    let causes = Causes::default().with(Cause::Evicted);
+    let waits = |staleness| {
+        let local = Local { causes, staleness: Some(staleness), ..senders()[0] };
+        resolve(&local, Evidence::Exhausted { may_yield: true, is_catching_up: false }) == Resolution::Wait
+    };
+    assert_eq!([Staleness::Prevails, Staleness::Ahead, Staleness::Behind].map(waits), [false, false, true]);
+}
+
+#[test]
 fn a_value_that_lacks_writes_stays_only_with_a_report_and_only_a_cache_deletes_it() {
     for local in locals() {
         for is_catching_up in [false, true] {
