@@ -52,8 +52,9 @@ fn a_prefix_has_its_own_read_level_unless_the_connection_has_one() {
     node.settings.lines.push("read_consistency_by_prefix: k=dc_one".to_owned());
     node.write_configuration();
     node.process().signal(Signal::SIGHUP);
-    until("new connections have the new levels", || texts(&mut node.client(), "GET k;GET c:1").starts_with('2'));
-    assert_eq!(texts(&mut node.client(), "GET c:1"), "0");
+    // The node writes this line when it has told all workers. A reply would show only that one of them has the new levels.
+    until("the node has reloaded", || node.log().contains("reload: read_consistency_by_prefix"));
+    assert_eq!(["GET k", "GET c:1"].map(|line| texts(&mut node.client(), line)), ["2", "0"]);
 }
 
 #[test]
