@@ -46,6 +46,8 @@ pub const STEPS: &[Step] = &[
     step("test", Short, Xtask(&["test --all --strict"])),
     step("no-features", Full, WithoutFeatures(DEMO_TESTS)),
     step("release", Full, WithRelease(RELEASE_TESTS)),
+    // The other steps build the load generator with the whole workspace, which hides a feature that it lacks.
+    step("bench", Full, WithRelease("bench gossip --quick")),
     step("sim", Short, Simulations(PLAIN_SEEDS)),
     step("sim-log", Short, Simulations(LOG_SEEDS)),
     step("planted", Full, Simulations(PLANTED)),
