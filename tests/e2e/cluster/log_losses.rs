@@ -64,6 +64,7 @@ fn a_flush_of_the_database_with_the_positions_causes_no_rebuild_and_flushall_doe
     assert_eq!(all(&cluster, "rebuilds"), before);
     assert_eq!(datastores[2].ask("FLUSHALL"), Value::ok());
     until("the keys are back", || sizes(&cluster) == [100; 3] && all(&cluster, "rebuilds")[2] > before[2]);
+    until("only the FLUSHALL is counted as a loss of keys", || all(&cluster, "shortfalls") == [0, 0, 1].map(Some));
 }
 
 #[test]

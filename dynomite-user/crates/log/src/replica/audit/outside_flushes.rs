@@ -214,6 +214,11 @@ impl OutsideFlushes {
         })
     }
 
+    /// Returns true if another client has sent FLUSHALL or SWAPDB, up to the end of this batch.
+    pub fn has_counted_flushall(&self, check: &FlushCheck) -> bool {
+        check.counted.flatten().is_some_and(|count| count.of_several_databases > self.of_several_databases)
+    }
+
     /// A flush is known to have deleted no key of the clients.
     pub fn on_harmless_flush(&mut self) {
         self.expected = self.expected.map(|expected| expected.saturating_add(1));

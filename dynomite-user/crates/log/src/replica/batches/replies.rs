@@ -156,6 +156,8 @@ impl Replica {
             cx.out.closes_datastore = true;
             // The batch has met wrong data. Other replicas execute its calls, and the rebuild removes its effects here.
             if cx.others().next().is_some() {
+                // The rebuild hides a FLUSHALL from the audit, but the operator must learn of it.
+                cx.counts.shortfalls += u64::from(self.audit.flushes.has_counted_flushall(&flight.flush_check));
                 // With an empty entry in the log, the marker claims no write that a rebuild would have to keep.
                 if let Some(entry) =
                     flight.entry.filter(|_| !flight.decides() || flight.term == self.state.election.led_term())
