@@ -278,6 +278,14 @@ fn refused(error: &clap::Error) -> UsageError {
         ErrorKind::InvalidValue if argument.starts_with('<') => {
             format!("invalid argument '{}'", text(ContextKind::InvalidValue))
         }
+        ErrorKind::InvalidValue
+            if let value @ [_, ..] = text(ContextKind::InvalidValue).as_bytes()
+                && let Some(ContextValue::Strings(allowed)) = error.get(ContextKind::ValidValue) =>
+        {
+            let message =
+                format!("dynomite: option --{name} takes {}, not '{}'", allowed.join("|"), value.escape_ascii());
+            return UsageError { message, help: false };
+        }
         ErrorKind::MissingRequiredArgument => format!("{argument} is missing"),
         ErrorKind::InvalidValue | ErrorKind::TooFewValues | ErrorKind::WrongNumberOfValues => without_value(name),
         ErrorKind::TooManyValues => format!("option --{name} takes no value"),
@@ -434,5 +442,12 @@ mod tests {
         refuse("kernel-check now", "dynomite: invalid argument 'now'");
         refuse("completions csh", "dynomite: invalid argument 'csh'");
         refuse("manual", "dynomite: <PAGE> is missing");
+    }
+
+    #[test]
+    #[cfg(feature = "tools")]
+    fn a_wrong_word_gets_the_list_of_the_right_ones() {
+        refuse("init cluster --workload foo", "dynomite: option --workload takes store|cache, not 'foo'");
+        refuse("init cluster --workload", "dynomite: option --workload requires a string");
     }
 }
