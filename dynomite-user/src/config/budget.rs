@@ -62,7 +62,7 @@ impl Config {
         self.memory_bytes_max.unwrap_or_else(|| *OF_MACHINE)
     }
 
-    /// Returns the value of an option that is not set, if that follows from the budget.
+    /// Returns the value of an option that is not set, if that follows from the budget or from another option.
     pub fn derived_default(&self, option: &str) -> Option<usize> {
         let defaults = ByteLimits::of_budget(self.memory_budget());
         Some(match option {
@@ -73,6 +73,9 @@ impl Config {
             "datastore_queue_bytes_max" => defaults.datastore_queue,
             "peer_queue_bytes_max" => defaults.peer_queue,
             "log_bytes_max" => defaults.log,
+            "heal_keys_per_second" if self.replication == super::Replication::Log => {
+                dynomite_log::Settings::default().keys_per_second as usize
+            }
             _ => return None,
         })
     }

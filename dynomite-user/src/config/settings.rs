@@ -151,6 +151,15 @@ mod tests {
     }
 
     #[test]
+    fn the_rate_of_copies_shows_the_default_of_the_replication() {
+        for (replication, expected) in [("log", "100000"), ("plain", "25000")] {
+            let settings = load(&format!("  replication: {replication}\n")).settings();
+            let rate = settings.iter().find(|setting| setting.name == "heal_keys_per_second");
+            assert_eq!(rate.map(Setting::shown), Some(expected));
+        }
+    }
+
+    #[test]
     fn every_option_has_a_value_and_an_origin() {
         let mut loaded = load(
             "  requirepass: hush\n  kernel: {mode: off}\n  dyn_seeds:\n  - 127.0.0.2:8101:r:d:1\n  - 127.0.0.3:8101:s:d:1\n",
