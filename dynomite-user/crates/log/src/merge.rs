@@ -221,7 +221,7 @@ impl Merged {
             if later.head.kind == Kind::Deadline {
                 deadline = later.head.deadline;
                 end_of_life = deadline;
-            } else if life::is_creation(&later) {
+            } else if later.is_creation() {
                 if end_of_life.is_some_and(|end| life::is_overdue(end, at, now)) {
                     self.effects.push((Effect::restoring(&later.key, None), None));
                 }
@@ -390,7 +390,7 @@ impl History {
         let overwriters = overwriters_of(&effect);
         let kept = effect.keeping(|element| !has_later(element, overwriters) || !Rule::Skip.holds());
         let Some(effect) = kept.filter(|_| class != Class::Deadline) else {
-            return Merged { is_skipped_creation: life::is_creation(&effect), ..merged };
+            return Merged { is_skipped_creation: effect.is_creation(), ..merged };
         };
         merged.effects.push((effect.clone(), ending));
         // A change of the functions overwrites a library or all of them, and has the same result when it is repeated.

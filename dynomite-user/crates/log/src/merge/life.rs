@@ -103,10 +103,6 @@ pub fn follows(effect: &Effect, stamp: Stamp, deadline: u64) -> bool {
     stamp.millis() >= deadline && found(effect).is_none_or(|found| found > deadline)
 }
 
-pub fn is_creation(effect: &Effect) -> bool {
-    effect.head.probe == ABSENT && effect.may_create()
-}
-
 /// Returns true if a deadline has passed by this stamp, and not yet by this datastore's slower clock.
 pub fn is_overdue(deadline: u64, stamp: Stamp, now: u64) -> bool {
     let is_overdue = (now..=stamp.millis().min(now + SKEW_MILLIS)).contains(&deadline) && Rule::Life.holds();
@@ -174,11 +170,10 @@ impl Lives {
         let (deadline, is_deletion) = (effect.head.deadline, effect.is_deletion());
         let change = Change { stamp, deadline, is_deletion, origin: entry.origin, number: entry.number };
         let is_later = |last: Option<Change>| last.is_none_or(|last| last.stamp <= stamp);
-        let is_creation = is_creation(effect);
-        if is_creation {
+        if effect.is_creation() {
             self.created = self.created.max(stamp);
         }
-        if (is_creation || effect.overwrites()) && is_later(self.beginning) {
+        if (effect.is_creation() || effect.overwrites()) && is_later(self.beginning) {
             self.beginning = Some(change);
         }
         if effect.head.kind == Kind::Deadline && found(effect).is_some() {
@@ -213,7 +208,7 @@ impl Lives {
     pub fn is_outlived(&self, entry: &Entry, effect: &Effect, now: u64) -> bool {
         // A creation after the last change may have begun a life without that deadline.
         let last = self.unseen(entry).filter(|last| (self.created..entry.stamp()).contains(&last.stamp));
-        is_creation(effect)
+        effect.is_creation()
             && last.and_then(|last| last.deadline).is_some_and(|end| is_overdue(end, entry.stamp(), now))
     }
 

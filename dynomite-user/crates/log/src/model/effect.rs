@@ -200,6 +200,11 @@ impl Effect {
         matches!(self.head.kind, Add | HashPut | HashAdd | SetMember | SortedPut | StreamAdd | Other)
     }
 
+    /// Returns true for an update that has found no key at its origin, and so has created it.
+    pub fn is_creation(&self) -> bool {
+        self.head.probe == ABSENT && self.may_create()
+    }
+
     /// Returns true for an effect that sets or removes a key's deadline.
     pub fn changes_deadline(&self) -> bool {
         self.overwrites() || matches!(self.head.kind, Kind::Deadline | Kind::Flush)

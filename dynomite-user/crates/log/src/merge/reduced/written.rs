@@ -76,8 +76,7 @@ impl Written {
         let kinds =
             kinds_of(effect) | if is_awaited { AWAITED } else { 0 } | if finds_nothing(effect) { 0 } else { CHANGES };
         let deadline = if effect.changes_deadline() { (last, effect.head.deadline) } else { Default::default() };
-        let is_creation = effect.head.probe == ABSENT && effect.may_create();
-        let created_millis = Some(if is_creation { last.millis() } else { 0 });
+        let created_millis = Some(if effect.is_creation() { last.millis() } else { 0 });
         let writers = Vector::of(entry.origin, entry.number);
         Some(Written { last, overwritten, deadline, writers, kinds, created_millis, is_reborn: false, expiry: None })
     }

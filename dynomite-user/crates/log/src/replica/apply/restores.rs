@@ -7,7 +7,7 @@ use super::{Applier, FAR, is_extended, is_remote};
 use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::merge::History;
-use crate::model::effect::{ABSENT, Kind};
+use crate::model::effect::Kind;
 use crate::model::entry::Entry;
 use crate::model::position::Vector;
 use crate::model::trouble::Trouble;
@@ -147,5 +147,5 @@ impl Applier<'_> {
 /// Returns true if one of these effects has created the key, and no later one has changed its deadline.
 fn is_created_without_deadline(effects: &Applied) -> bool {
     let mut last = effects.iter().rev().map(|(_, effect)| effect).take_while(|effect| !effect.changes_deadline());
-    last.any(|effect| effect.head.probe == ABSENT && effect.may_create())
+    last.any(|effect| effect.is_creation())
 }

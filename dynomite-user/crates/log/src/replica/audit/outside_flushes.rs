@@ -82,6 +82,14 @@ pub struct FlushCheck {
     counted: Option<Option<FlushCount>>,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+pub enum OutsideFlush {
+    /// Exactly one FLUSHDB, and no other flush.
+    OneDatabase,
+    /// A FLUSHALL or a SWAPDB.
+    SeveralDatabases,
+}
+
 /// The successful flushes since the datastore's start.
 #[derive(Clone, Copy)]
 struct FlushCount {
@@ -206,17 +214,15 @@ impl OutsideFlushes {
             && Rule::OutsideFlush.holds()
     }
 
-    /// Returns true if another client has sent exactly one FLUSHDB, and no other flush, up to the end of this batch.
-    pub fn has_counted_one_flushdb(&self, check: &FlushCheck) -> bool {
-        check.counted.flatten().zip(self.expected).is_some_and(|(count, expected)| {
-            count.all.checked_sub(expected) == Some(check.own + 1)
-                && count.of_several_databases == self.of_several_databases
-        })
-    }
-
-    /// Returns true if another client has sent FLUSHALL or SWAPDB, up to the end of this batch.
-    pub fn has_counted_flushall(&self, check: &FlushCheck) -> bool {
-        check.counted.flatten().is_some_and(|count| count.of_several_databases > self.of_several_databases)
+    /// Returns what other clients have sent up to the end of this batch. `None`: nothing, several FLUSHDBs, or no count.
+    pub fn classify(&self, check: &FlushCheck) -> Option<OutsideFlush> {
+        let count = check.counted.flatten()?;
+        if count.of_several_databases > self.of_several_databases {
+            return Some(OutsideFlush::SeveralDatabases);
+        }
+        let is_one = count.all.checked_sub(self.expected?) == Some(check.own + 1)
+            && count.of_several_databases == self.of_several_databases;
+        is_one.then_some(OutsideFlush::OneDatabase)
     }
 
     /// A flush is known to have deleted no key of the clients.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::SILENCE;
 use super::flight::Flight;
+use super::markers::Markers;
 use crate::base::coverage::Branch;
 use crate::base::rules::Rule;
 use crate::context::{Context, Event, observation};
@@ -17,11 +18,13 @@ use crate::model::marker::Executed;
 use crate::model::position::Origin;
 use crate::model::version::Version;
 use crate::repair::resync::ResyncCause;
+use crate::replica::audit::outside_flushes::OutsideFlush;
 use crate::replica::execute::eviction::on_marker_evicted;
 use crate::replica::execute::job::Running;
 use crate::replica::execute::quotes;
 use crate::replica::redis::calls::complete_calls;
 use crate::replica::{Replica, cache};
+use crate::state::ReplicaState;
 use crate::state::phase::Stage;
 use crate::storage::record::Record;
 use crate::transport::peers::REPORT_PERIOD;
@@ -71,21 +74,11 @@ impl Replica {
                     return inbox.len();
                 }
                 let found = found.map(|found| Value::of(found).text());
-                let lacks_marker = found == Some(None) && !self.markers.is_expected(None);
-                let is_flushed = lacks_marker && !self.state.eviction.evicts_marker() && Rule::FlushedMarker.holds();
+                let is_flushed = found.is_some_and(|found| may_be_flushed(found, &self.markers, &self.state));
                 if self.audit.flushes.holds_replies(flight, &replies, is_flushed, cx) {
                     return used;
                 }
                 let mut flight = self.session.finish();
-                // The connection has not broken, so the datastore still has exactly what the batches have given it.
-                if is_flushed && self.audit.flushes.has_counted_one_flushdb(&flight.flush_check) {
-                    Branch::FlushedMarker.record_if(|| true);
-                    tracing::warn!(
-                        "another client has flushed the database with the log's position, which is written again"
-                    );
-                    self.audit.flushes.on_harmless_flush();
-                    self.markers.on_flushed();
-                }
                 if flight.write_error.is_none() {
                     self.session.end_refusal();
                 }
@@ -139,6 +132,14 @@ impl Replica {
 
     /// Gives the batch up, and returns false, if it has met other data than expected. `found` is the previous marker.
     fn check_position(&mut self, flight: &Flight, found: Option<&[u8]>, cx: &mut Context) -> bool {
+        let flush = self.audit.flushes.classify(&flight.flush_check);
+        // The connection has not broken, so the datastore still has exactly what the batches have given it.
+        if flush == Some(OutsideFlush::OneDatabase) && may_be_flushed(found, &self.markers, &self.state) {
+            Branch::FlushedMarker.record_if(|| true);
+            tracing::warn!("another client has flushed the database with the log's position, which is written again");
+            self.audit.flushes.on_harmless_flush();
+            self.markers.on_flushed();
+        }
         if flight
             .entry
             .is_some_and(|(stream, number)| !flight.decides() && number != self.state.log.logged().get(stream) + 1)
@@ -157,7 +158,7 @@ impl Replica {
             // The batch has met wrong data. Other replicas execute its calls, and the rebuild removes its effects here.
             if cx.others().next().is_some() {
                 // The rebuild hides a FLUSHALL from the audit, but the operator must learn of it.
-                cx.counts.shortfalls += u64::from(self.audit.flushes.has_counted_flushall(&flight.flush_check));
+                cx.counts.shortfalls += u64::from(flush == Some(OutsideFlush::SeveralDatabases));
                 // With an empty entry in the log, the marker claims no write that a rebuild would have to keep.
                 if let Some(entry) =
                     flight.entry.filter(|_| !flight.decides() || flight.term == self.state.election.led_term())
@@ -299,4 +300,9 @@ fn marker_reply(replies: &[u8], marker: usize) -> Option<&[u8]> {
         .filter(|selected| *selected == b"+OK\r\n")
         .and(replies.next())
         .filter(|found| found.starts_with(b"$"))
+}
+
+/// Returns true if the previous marker is missing, and eviction cannot explain that.
+fn may_be_flushed(found: Option<&[u8]>, markers: &Markers, state: &ReplicaState) -> bool {
+    found.is_none() && !markers.is_expected(None) && !state.eviction.evicts_marker() && Rule::FlushedMarker.holds()
 }
