@@ -11,7 +11,7 @@ pub fn for_absent(addresses: &str, members: &[MemberRow]) -> String {
         members.iter().filter(answers).map(MemberRow::address).filter(|one| names.contains(&one.as_str())).collect();
     let them = if names.len() == 1 { "it" } else { "them" };
     if !running.is_empty() {
-        return format!("repair the links and the datastore of {}, which can be reached", running.join(", "));
+        return format!("check the process, links and datastore of {}, which may still run", running.join(", "));
     }
     let is_beside_pod =
         |absent: &MemberRow| members.iter().any(|one| one.datacenter == absent.datacenter && is_pod(one));
