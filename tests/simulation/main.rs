@@ -194,6 +194,17 @@ mod tests {
     use super::*;
     use crate::oracle::Check;
 
+    #[track_caller]
+    fn assert_pass(seeds: &[u64], options: Options) {
+        let Results { passed, failures, .. } = play(seeds.iter().copied(), seeds.len(), options);
+        assert!(failures.is_empty(), "{failures:?}");
+        assert_eq!(passed as usize, seeds.len());
+    }
+
+    fn with_mode_changes() -> Options {
+        Options { changes_mode: true, ..Options::default() }
+    }
+
     /// Runs a few seeds; `cargo xtask sim` runs any number.
     #[test]
     fn clusters_keep_their_promises() {
@@ -218,61 +229,49 @@ mod tests {
     /// In both seeds a node is compared because another one has lost its hints, and it alone has a write.
     #[test]
     fn a_suspicion_undoes_no_write_that_all_other_replicas_lack() {
-        let Results { failures, .. } = play([3116033000007, 147118376000014].into_iter(), 2, Options::default());
-        assert!(failures.is_empty(), "{failures:?}");
+        assert_pass(&[3116033000007, 147118376000014], Options::default());
     }
 
     /// A comparison runs after a partition, before the two other replicas have copied the writes of the isolated one.
     #[test]
     fn a_comparison_undoes_no_write_for_which_the_majority_has_hints() {
-        let Results { failures, .. } = play([900000025].into_iter(), 1, Options::default());
-        assert!(failures.is_empty(), "{failures:?}");
+        assert_pass(&[900000025], Options::default());
     }
 
     /// A member stops while a node copies a key through the log, so that node keeps a hint for itself.
     #[test]
     fn a_node_with_the_log_copies_the_keys_of_its_own_hints() {
-        let Results { failures, .. } =
-            play([910001002].into_iter(), 1, Options { changes_mode: true, ..Options::default() });
-        assert!(failures.is_empty(), "{failures:?}");
+        assert_pass(&[910001002], with_mode_changes());
     }
 
     /// The log ends while one replica lacks a write, the leader has an open decision, and the third one is cut off.
     #[test]
     fn the_end_of_the_log_prefers_no_replica_that_lacks_a_write() {
-        let Results { failures, .. } =
-            play([910000172].into_iter(), 1, Options { changes_mode: true, ..Options::default() });
-        assert!(failures.is_empty(), "{failures:?}");
+        assert_pass(&[910000172], with_mode_changes());
     }
 
     /// A replica is rebuilt because its hints were dropped. The source lacks a write whose coordinator has crashed.
     #[test]
     fn a_rebuild_after_dropped_hints_keeps_the_keys_that_were_not_missed() {
-        let Results { failures, .. } = play([910000717].into_iter(), 1, Options::default());
-        assert!(failures.is_empty(), "{failures:?}");
+        assert_pass(&[910000717], Options::default());
     }
 
     /// A forwarder is paused. Its sender resets the link, and another replica copies the keys of the unread writes.
     #[test]
     fn a_paused_node_executes_nothing_from_a_link_that_was_reset() {
-        let Results { failures, .. } =
-            play([910001161].into_iter(), 1, Options { changes_mode: true, ..Options::default() });
-        assert!(failures.is_empty(), "{failures:?}");
+        assert_pass(&[910001161], with_mode_changes());
     }
 
     /// A node crashes just after the change to the log. Its rebuild asks a replica that lacks a key, which a third one has.
     #[test]
     fn a_rebuild_after_the_change_to_the_log_deletes_no_key_elsewhere() {
-        let Results { failures, .. } =
-            play([910001250].into_iter(), 1, Options { changes_mode: true, ..Options::default() });
-        assert!(failures.is_empty(), "{failures:?}");
+        assert_pass(&[910001250], with_mode_changes());
     }
 
     /// One of a datacenter's two racks is catching up, and the other one is cut off.
     #[test]
     fn a_quorum_read_stays_in_its_datacenter() {
-        let Results { failures, .. } = play([7000528].into_iter(), 1, Options::default());
-        assert!(failures.is_empty(), "{failures:?}");
+        assert_pass(&[7000528], Options::default());
     }
 
     #[test]
