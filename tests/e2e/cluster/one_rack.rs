@@ -101,17 +101,22 @@ fn a_restart_never_gives_a_node_a_range_without_its_keys() {
 }
 
 #[test]
-fn a_new_node_copies_by_default_and_takes_no_range_after_a_cancelled_join() {
+fn a_new_node_copies_by_default_and_takes_no_range_without_a_whole_join() {
     let Some(mut cluster) = cluster(3000) else { return };
     cluster.shape = cluster.shape.clone().line("heal_keys_per_second: 10");
     let node = super::log_choice::add(&mut cluster, (0, 1 << 30), Datastore::redis().unwrap());
     until("it has some keys", || node.try_stat("fill_keys") > Some(0));
     assert!(node.get("/v1/jobs").contains(r#""unit":"keys""#));
+    let assert_refused = |advice| {
+        for state in ["normal", "standby"] {
+            let reply = node.post(&format!("/v1/state?state={state}"));
+            assert!(reply.contains(&format!("without the keys: {advice}")), "{reply}");
+        }
+    };
+    assert_refused("wait for the join");
     node.post("/v1/jobs?action=cancel&job=1");
     until_job(node, "join", "cancelled");
-    for state in ["normal", "standby"] {
-        assert!(node.post(&format!("/v1/state?state={state}")).contains("without the keys"));
-    }
+    assert_refused("run `dynomite admin join`");
     check_keys(&cluster.members[0].node, 3000);
 }
 

@@ -90,22 +90,27 @@ impl ReplicationState {
 
     /// Sets the state that an operator asks for. With NORMAL the node also serves with the members that it knows so far.
     pub fn order_state(&self, state: NodeState) -> Result<(), String> {
-        // Every other state gives the node a range. Only a join or a departure in the only rack ends as LEFT, without those keys.
-        let last_fill = self.jobs.all().into_iter().find(|job| job.kind == JobKind::Fill);
-        let lacks_keys = last_fill.is_some_and(|job| {
-            matches!(
-                (job.name, job.phase),
-                ("join", JobPhase::IsCancelled | JobPhase::Cancelled | JobPhase::Failed) | ("leave", JobPhase::Done)
-            )
-        });
-        if self.node.state() == NodeState::Left && lacks_keys {
-            return Err("the node would take its range without the keys: run `dynomite admin join`".to_owned());
-        }
+        self.check_has_keys()?;
         if state == NodeState::Normal && !self.fence.knows_ring() {
             self.fence.change(|fence| fence.unknown_since = None);
         }
         self.node.set_state(state);
         Ok(())
+    }
+
+    /// In the only rack, every state but JOINING and LEFT gives the node a range, whose keys only a whole join brings.
+    fn check_has_keys(&self) -> Result<(), String> {
+        use JobPhase::{Cancelled, Done, Failed, IsCancelled, Runs, Waits};
+        let Some(fill) = self.jobs.all().into_iter().find(|job| job.kind == JobKind::Fill) else { return Ok(()) };
+        let is_outside = self.fence.knows_ring() && self.fence.state().is_outside;
+        let advice = match (self.node.state(), fill.name, fill.phase) {
+            (NodeState::Joining, "join", Waits | Runs | IsCancelled) if is_outside => "wait for the join, or cancel it",
+            (NodeState::Left, "join", IsCancelled | Cancelled | Failed) | (NodeState::Left, "leave", Done) => {
+                "run `dynomite admin join`"
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("the node would take its range without the keys: {advice}"))
     }
 
     /// The topology by which it owns them is in use.

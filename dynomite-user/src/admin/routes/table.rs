@@ -148,7 +148,7 @@ pub static ROUTES: &[HttpRoute] = &[
     change(
         "/v1/state",
         &[required("state", "standby|writes_only|resuming|normal")],
-        "set the node's state until the next restart; this ends a join or a leave",
+        "set the node's state until the next restart; this ends a leave, or a join from another rack",
         v1::set_state,
     ),
     read("/v1/consistency", "the levels that new connections start with", v1::consistency),
