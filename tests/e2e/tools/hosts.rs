@@ -23,7 +23,7 @@ fn ring(site: &Site, host: Host) -> Vec<String> {
 }
 
 /// Moves a node away from the tokens in its files.
-fn relocate(site: &Site, host: Host, token: u32) {
+pub(super) fn relocate(site: &Site, host: Host, token: u32) {
     let line = format!("admin move {token}");
     until("the node is old enough to move", || command(&site.file(host), &line).output().unwrap().status.success());
     until("it has moved", || ring(site, host).contains(&format!("{} [{token}]", host.0)));

@@ -51,6 +51,31 @@ fn the_password_is_rotated_by_two_commands_under_load() {
 }
 
 #[test]
+fn a_new_shard_does_not_log_in_with_a_replaced_password() {
+    let root = tempfile::tempdir().unwrap();
+    let mut site = Site::new(root.path().join("c"));
+    let hosts = site.init(2);
+    let Some(()) = site.start_healthy(&hosts) else { return };
+    let old = site.read("password");
+    let mut datastores: Vec<Client> = site.running.iter().map(|(_, datastore)| datastore.client()).collect();
+    let mut await_reply = |password: &str, is_accepted| {
+        let agrees = |datastore: &mut Client| (datastore.call(["AUTH", password]) == Value::ok()) == is_accepted;
+        until("the datastores have taken the step", || datastores.iter_mut().all(agrees));
+    };
+    site.init_with("--rotate password --step begin", 0);
+    await_reply(&site.read("password.next"), true);
+    site.init_with("--rotate password --step finish", 0);
+    await_reply(&old, false);
+    for datastore in &mut datastores {
+        assert_eq!(datastore.ask("ACL LOG RESET"), Value::ok());
+    }
+    super::hosts::relocate(&site, hosts[0], 1234567);
+    for datastore in &mut datastores {
+        assert_eq!(datastore.ask("ACL LOG").elements(), []);
+    }
+}
+
+#[test]
 fn the_ca_is_replaced_by_three_commands_under_load() {
     let root = tempfile::tempdir().unwrap();
     let mut site = Site::new(root.path().join("c"));

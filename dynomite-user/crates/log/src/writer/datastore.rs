@@ -18,14 +18,15 @@ use crate::model::effect::Value;
 use crate::model::marker::{ONLY_FIRST_DATABASE, tokens_of_field};
 use crate::storage::record::Recovered;
 
-/// The commands of `greet_datastore` behind those of the settings.
+/// The commands of `read_positions` behind those of the login.
 const QUESTIONS: usize = 3;
 
 /// The sender of commands, which gets their replies.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Sender {
     Shard(u64),
-    Greeting,
+    /// The questions for the markers, behind so many commands of the login.
+    Positions(usize),
     /// An attempt to merge shards.
     Merge(u64),
 }
@@ -33,6 +34,8 @@ pub enum Sender {
 #[derive(Default)]
 pub struct Datastore {
     is_connected: bool,
+    /// A connection logs in only once, because its password may have been replaced since.
+    has_sent_login: bool,
     awaited: VecDeque<Sender>,
     answered: u64,
     /// The bytes of an incomplete reply, which the caller passes again.
@@ -114,19 +117,28 @@ impl Writer {
     pub(super) fn ask_for_positions(&mut self) {
         let is_needed = self.datastore.is_connected && self.replicas().any(|(replica, _)| replica.session().is_down());
         if is_needed && !self.datastore.reads_markers() {
-            self.greet_datastore();
+            self.read_positions();
         }
     }
 
-    /// Logs in, reads the markers, and selects the first database.
-    #[cold]
+    /// Begins a connection that has replaced an idle one.
     pub fn greet_datastore(&mut self) {
-        let (settings, mut bytes) = (&self.cx.settings, self.cx.settings.greeting.concat());
+        self.datastore.has_sent_login = false;
+        self.read_positions();
+    }
+
+    /// Logs in if necessary, reads the markers, and selects the first database.
+    #[cold]
+    fn read_positions(&mut self) {
+        let settings = &self.cx.settings;
+        let login = if self.datastore.has_sent_login { &[][..] } else { &settings.greeting };
+        let (sender, mut bytes) = (Sender::Positions(login.len()), login.concat());
+        self.datastore.has_sent_login = true;
         let [own, served] = [settings.own_database(), settings.databases.first].map(|number| number.to_string());
         let questions: [[&str; 2]; QUESTIONS] =
             [["SELECT", &own], ["HGETALL", &settings.own_key("positions")], ["SELECT", &served]];
         questions.iter().for_each(|words| encode::command(words, &mut bytes));
-        self.datastore.send(Sender::Greeting, &mut bytes.into(), self.memcached.as_deref_mut(), &mut self.out);
+        self.datastore.send(sender, &mut bytes.into(), self.memcached.as_deref_mut(), &mut self.out);
     }
 
     /// Passes replies to the shards that wait for them. Returns how many bytes they have used.
@@ -139,7 +151,9 @@ impl Writer {
                 Some(Sender::Merge(attempt)) => {
                     self.on_merge_replies(attempt, &inbox[used..]).map_or((0, false), |len| (len, true))
                 }
-                Some(Sender::Greeting) => self.on_positions(&inbox[used..]).map_or((0, false), |len| (len, true)),
+                Some(Sender::Positions(logins)) => {
+                    self.on_positions(logins, &inbox[used..]).map_or((0, false), |len| (len, true))
+                }
                 None => {
                     self.out.closes_datastore = true;
                     break;
@@ -170,9 +184,9 @@ impl Writer {
     }
 
     /// Returns the length of the replies. `None`: they are incomplete, or the datastore has refused a command.
+    /// `first` is the number of replies before those to the questions.
     #[cold]
-    fn on_positions(&mut self, inbox: &[u8]) -> Option<usize> {
-        let first = self.cx.settings.greeting.len();
+    fn on_positions(&mut self, first: usize, inbox: &[u8]) -> Option<usize> {
         let replies: Vec<&[u8]> = Frames(inbox).take(first + QUESTIONS).collect();
         if let Some(at) = replies.iter().position(|reply| reply.starts_with(b"-")) {
             let need = format!(" (the log keeps its position in database {})", self.cx.settings.own_database());
