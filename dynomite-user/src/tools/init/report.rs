@@ -103,10 +103,10 @@ fn admin_command(command: &str, node: &PlannedNode, directory: &Path) -> String 
 fn warn_of_shards(plan: &Plan, before: Option<&Plan>) {
     let is_divided =
         |plan: &Plan, node: &PlannedNode| plan.nodes.iter().filter(|other| other.shares_rack(node)).count() > 1;
-    let is_newly_divided =
-        |node: &&PlannedNode| is_divided(plan, node) && !before.is_some_and(|before| is_divided(before, node));
+    let had_shards = before.is_some_and(|before| before.nodes.iter().any(|node| is_divided(before, node)));
     if !plan.has_memcached()
-        && let Some(PlannedNode { datacenter, rack, .. }) = plan.nodes.iter().find(is_newly_divided)
+        && !had_shards
+        && let Some(PlannedNode { datacenter, rack, .. }) = plan.nodes.iter().find(|node| is_divided(plan, node))
     {
         let change = if before.is_some() { "gets a second node" } else { "has several nodes" };
         say!(
