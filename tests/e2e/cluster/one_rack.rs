@@ -121,6 +121,24 @@ fn a_new_node_copies_by_default_and_takes_no_range_without_a_whole_join() {
 }
 
 #[test]
+fn a_move_or_a_leave_that_a_change_of_state_ends_leaves_no_copies() {
+    for (job, route, state) in
+        [("move", "/v1/move?tokens=3000000000", "standby"), ("leave", "/v1/leave?when=now", "normal")]
+    {
+        let shape = Shape::redis(1, 1, 2).line("enable_gossip: true").line("heal_keys_per_second: 10");
+        let Some(cluster) = Cluster::start(shape) else { return };
+        set_keys(&cluster, 3000);
+        let held = || cluster.datastores().iter_mut().filter_map(|one| one.ask("DBSIZE").integer()).sum::<i64>();
+        let node = &cluster.members[0].node;
+        node.post(route);
+        until("some keys are copied", || held() > 3000);
+        node.post(&format!("/v1/state?state={state}"));
+        until_job(node, job, "failed");
+        assert_eq!(held(), 3000, "{job}");
+    }
+}
+
+#[test]
 fn the_ring_survives_a_restart_of_all_nodes_with_their_old_files() {
     let directory = tempfile::tempdir().expect("a directory");
     let shape = Shape::redis(1, 1, 3).line("enable_gossip: true");

@@ -104,7 +104,7 @@ impl ReplicationState {
         let Some(fill) = self.jobs.all().into_iter().find(|job| job.kind == JobKind::Fill) else { return Ok(()) };
         let is_outside = self.fence.knows_ring() && self.fence.state().is_outside;
         let advice = match (self.node.state(), fill.name, fill.phase) {
-            (NodeState::Joining, "join", Waits | Runs | IsCancelled) if is_outside => "wait for the join, or cancel it",
+            (NodeState::Joining, "join", Waits | Runs | IsCancelled) if is_outside => "wait for the join",
             (NodeState::Left, "join", IsCancelled | Cancelled | Failed) | (NodeState::Left, "leave", Done) => {
                 "run `dynomite admin join`"
             }

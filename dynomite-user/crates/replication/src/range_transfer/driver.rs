@@ -283,9 +283,10 @@ impl TransferDriver<'_> {
         let is_stopped = match self.phase {
             TransferPhase::Copying => self.jobs.is_stopped(self.goal),
             TransferPhase::Switched => self.jobs.is_cancelled(),
-            // With another state or ring the copies may be in use.
+            // The copies may be in use if this node has entered or left the ring, or if another node has changed the ring.
             TransferPhase::Undoing => {
-                shared.node.state() != self.goal.state() || shared.fence.state().ring != self.before
+                let has_entered = matches!(self.goal, TransferGoal::Join) && shared.node.state() != NodeState::Joining;
+                has_entered || shared.node.state() == NodeState::Left || shared.fence.state().ring != self.before
             }
         };
         if is_stopped { Err(JobError::Stopped(shared.node.state())) } else { Ok(()) }
