@@ -28,9 +28,9 @@ struct Panel {
 const PLOTS: [Plot; 2] = [
     Plot {
         file: "throughput.svg",
-        legend: &["the cluster of init", "with TLS and a password"],
+        legend: &["the log", "with TLS and a password"],
         panels: &[Panel {
-            title: "Throughput relative to C Dynomite",
+            title: "Throughput relative to C Dynomite (dashed line)",
             columns: &[2, 3],
             reference: Some(1.0),
             is_logarithmic: false,
