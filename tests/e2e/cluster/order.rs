@@ -1,7 +1,7 @@
 //! Replies arrive in the order of the requests, and at the client that sent them, even if other nodes answer them.
 
 use dynomite_tests::order::{Workload, run};
-use dynomite_tests::{Cluster, Shape, random};
+use dynomite_tests::{Cluster, Shape, Value, random, until};
 
 fn check(shape: Shape) {
     let Some(cluster) = Cluster::start(shape) else { return };
@@ -27,6 +27,32 @@ fn three_racks_of_two_nodes_at_quorum() {
     // overtake an acknowledged one that is still on its way to the third replica.
     let shape = Shape::redis(1, 3, 2).line("workers: 1");
     check(shape.line("read_consistency: dc_quorum").line("write_consistency: dc_quorum"));
+}
+
+/// Two racks acknowledge the writes, while the node's own datastore is stalled before a script.
+#[test]
+fn no_write_overtakes_an_acknowledged_script_at_a_slow_datastore() {
+    let shape = Shape::redis(1, 3, 1).line("workers: 1").line("write_consistency: dc_quorum");
+    let Some(cluster) = Cluster::start(shape) else { return };
+    let datastore = cluster.members[0].datastore.as_ref().unwrap();
+    let script = "redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.status_reply('OK')";
+    // Redis reads only so much from one connection before it turns to the next one.
+    let padding = "x".repeat(100_000);
+    for reconnects in [false, true] {
+        let (key, mut client) = (format!("list:{reconnects}"), cluster.client(0));
+        datastore.pause();
+        assert_eq!(client.call(["EVAL", script, "1", &key, "first", &padding]), Value::ok());
+        // The node takes a script for a long one after 10 ms.
+        assert!(client.is_silent(std::time::Duration::from_millis(30)));
+        if reconnects {
+            client = cluster.client(0);
+        }
+        assert_eq!(client.call(["EVAL", script, "1", &key, "second"]), Value::ok());
+        datastore.resume();
+        let mut direct = datastore.client();
+        until("the datastore has both writes", || direct.call(["LLEN", &key]) == Value::Integer(2));
+        assert_eq!(direct.call(["LINDEX", &key, "0"]).text(), "first", "{key}");
+    }
 }
 
 #[test]
@@ -55,7 +81,7 @@ fn a_pipeline_that_exceeds_a_link_waits_instead_of_failing() {
     datastore.pause();
     std::thread::scope(|scope| {
         scope.spawn(move || writer.send_cut(&dynomite_tests::resp::words("INCR n").repeat(REQUESTS), &[]).unwrap());
-        dynomite_tests::until("the link fills", || node.stat("peer_requests") >= 8_000);
+        until("the link fills", || node.stat("peer_requests") >= 8_000);
         assert!(client.is_silent(std::time::Duration::from_millis(500)));
         datastore.resume();
         (1..=REQUESTS).for_each(|count| assert_eq!(client.reply().integer(), Some(count as i64)));

@@ -223,7 +223,7 @@ impl<T: Transport> PeerLink<T> {
     pub(crate) fn send_held(&mut self, held: Vec<HeldRequest>, out: &mut SendContext<'_, T>) -> Vec<(Leg, Fault)> {
         let failed = held.into_iter().filter_map(|held| {
             let HeldRequest { ask, leg, frame, expect, is_write, is_awaited } = &held;
-            let outgoing = Outgoing { leg: *leg, frame, expect: *expect, is_write: *is_write };
+            let outgoing = Outgoing { leg: *leg, frame, expect: *expect, is_write: *is_write, has_copies: false };
             let sent = self.send(*ask, outgoing, *is_awaited, out);
             (sent.is_err() && *is_awaited).then_some((*leg, Fault::PeerNotConnected))
         });
@@ -247,7 +247,7 @@ impl<T: Transport> PeerLink<T> {
                 out.stats.bump(Stat::peer_shed);
                 return Err(SendError::Full);
             }
-            let Outgoing { leg, frame, expect, is_write } = outgoing;
+            let Outgoing { leg, frame, expect, is_write, .. } = outgoing;
             *bytes += frame.len();
             held.push(HeldRequest { ask, leg, frame: Bytes::copy_from_slice(frame), expect, is_write, is_awaited });
             return Ok(());

@@ -31,6 +31,9 @@ impl<T: Transport> Io<T> {
     /// While a long script runs, Redis answers BUSY on every connection but the script's own, where requests wait. So
     /// scripts have a connection of their own. Requests of a client keep their order nevertheless: they follow those that
     /// are not answered yet.
+    ///
+    /// In plain replication, other replicas may acknowledge a write while it still waits here, and its client may even have
+    /// reconnected. So a request for several replicas never chooses the connection of scripts, and always follows its predecessor.
     pub(super) fn datastore_of(&self, lane: u32, outgoing: &Outgoing<'_>) -> usize {
         let connections = self.shared_datastores();
         let index = if connections == 1 { 0 } else { lane as usize % connections };
@@ -41,20 +44,18 @@ impl<T: Transport> Io<T> {
             _ => index,
         };
         let waits = |index: usize| self.datastores[index].waits_for_script(self.now);
+        let has_log = || self.control.as_ref().is_some_and(|control| control.replication.mode.has_log());
+        let must_keep_order = || outgoing.has_copies && !has_log();
         if let Some(client) = self.clients.get(lane as usize)
             && let Some(&(index, frames)) = client.last_frames.iter().find(|(index, _)| *index == client.last_datastore)
             && !self.datastores[index].has_answered(frames)
             // Unless it got an error instead of an answer. Its next request is answered with BUSY, and overtakes nothing.
-            && !(client.is_quiet && waits(index))
+            && !(client.is_quiet && waits(index) && !must_keep_order())
         {
             return index;
         }
-        match runs_script(outgoing.frame) {
-            true if waits(scripts) => usual,
-            true => scripts,
-            false if waits(usual) && !waits(scripts) => scripts,
-            false => usual,
-        }
+        let prefers_scripts = (runs_script(outgoing.frame) || waits(usual)) && !waits(scripts);
+        if prefers_scripts && !must_keep_order() { scripts } else { usual }
     }
 
     /// Connects shared connections when it is time for another attempt.

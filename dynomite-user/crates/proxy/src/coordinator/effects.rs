@@ -32,6 +32,8 @@ pub struct Outgoing<'a> {
     pub frame: &'a [u8],
     pub expect: Expect,
     pub is_write: bool,
+    /// Other replicas may get the request, too, so the client may have its reply before this target has executed it.
+    pub has_copies: bool,
 }
 
 /// Why a frame was not accepted. Nothing of it was sent, so another replica may be asked.

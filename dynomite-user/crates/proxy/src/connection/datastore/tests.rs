@@ -67,7 +67,13 @@ fn unwritten_requests_are_sent_again() {
     datastore.greet(b"greeting", Moment(0), &mut pool);
     for number in 0..3 {
         let frame = format!("frame{number}");
-        let outgoing = Outgoing { leg: Leg(number), frame: frame.as_bytes(), expect: Expect::Resp, is_write: true };
+        let outgoing = Outgoing {
+            leg: Leg(number),
+            frame: frame.as_bytes(),
+            expect: Expect::Resp,
+            is_write: true,
+            has_copies: false,
+        };
         datastore.send(outgoing, Moment(0), &mut pool, &stats).expect("there is room");
     }
     let bytes = datastore.link.outbox.bytes().to_vec();

@@ -293,7 +293,7 @@ impl Coordinator {
             work: Work::Private(Private::Other),
         };
         let ticket = self.flight.open(entry, NO_DEADLINE, now, &mut self.clients);
-        let outgoing = Outgoing { leg: ticket.leg(0), frame, expect: Expect::Resp, is_write: false };
+        let outgoing = Outgoing { leg: ticket.leg(0), frame, expect: Expect::Resp, is_write: false, has_copies: false };
         if let Err(error) = effects.to_replica(client, replica, outgoing) {
             self.fail(ticket, fault_of(error, replica), now, effects);
         }

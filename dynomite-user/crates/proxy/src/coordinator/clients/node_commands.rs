@@ -350,7 +350,7 @@ impl Coordinator {
         };
         let ticket = self.flight.open(entry, class, now + timeout, &mut self.clients);
         let expect = if at == PeerId::SELF { Expect::Urgent } else { Expect::Resp };
-        let outgoing = Outgoing { leg: ticket.leg(0), frame: &frame, expect, is_write: false };
+        let outgoing = Outgoing { leg: ticket.leg(0), frame: &frame, expect, is_write: false, has_copies: false };
         if let Err(error) = send(&mut self.flight.local_datastore, (at, Ask::Execute), lane, outgoing, effects) {
             self.fail(ticket, fault_of(error, at), now, effects);
         }

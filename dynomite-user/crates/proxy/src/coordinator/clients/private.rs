@@ -218,7 +218,7 @@ impl Coordinator {
         let ticket = self.flight.open(entry, CLASS_DATASTORE, deadline, &mut self.clients);
         let frames = [MULTI, request.frame, EXEC].concat();
         let expect = Expect::Last { replies: 3, version };
-        let outgoing = Outgoing { leg: ticket.leg(0), frame: &frames, expect, is_write: true };
+        let outgoing = Outgoing { leg: ticket.leg(0), frame: &frames, expect, is_write: true, has_copies: false };
         if let Err(error) =
             send(&mut self.flight.local_datastore, (PeerId::SELF, Ask::Execute), client.0, outgoing, effects)
         {
@@ -246,7 +246,7 @@ impl Coordinator {
         } else {
             state.phase.await_replies();
         }
-        let outgoing = Outgoing { leg: ticket.leg(0), frame, expect, is_write: kind == Kind::Write };
+        let outgoing = Outgoing { leg: ticket.leg(0), frame, expect, is_write: kind == Kind::Write, has_copies: false };
         if let Err(error) = effects.to_private(client, state.session.version(), outgoing) {
             effects.drop_private(client);
             self.fail(ticket, fault_of(error, PeerId::SELF), now, effects);

@@ -262,7 +262,7 @@ impl Coordinator {
         state.phase.await_replies();
         let replica = state.watched_at;
         let ticket = self.flight.open(entry, CLASS_DATASTORE, deadline, &mut self.clients);
-        let outgoing = Outgoing { leg: ticket.leg(0), frame, expect, is_write: true };
+        let outgoing = Outgoing { leg: ticket.leg(0), frame, expect, is_write: true, has_copies: false };
         if let Err(error) = effects.to_replica(client, replica, outgoing) {
             self.on_replica_lost(client);
             self.fail(ticket, fault_of(error, replica), now, effects);
@@ -312,7 +312,7 @@ impl Coordinator {
         let reply_to = ReplyTo::Client(position);
         let entry = RequestState { reply_to, transform: ReplyTransform::AsIs, kind: Kind::Write, started: now, work };
         let ticket = self.flight.open(entry, CLASS_DATASTORE, deadline, &mut self.clients);
-        let outgoing = Outgoing { leg: ticket.leg(0), frame: &frames, expect, is_write: true };
+        let outgoing = Outgoing { leg: ticket.leg(0), frame: &frames, expect, is_write: true, has_copies: false };
         let sent = match is_watched {
             true => {
                 client_mut(&mut self.clients, client).into_iter().for_each(|state| state.phase.await_replies());

@@ -136,7 +136,13 @@ impl Coordinator {
             }
             let mut frames = positions.map(|at| {
                 let Request { frame, command, .. } = requests[usize::from(at)].0;
-                Outgoing { leg: ticket.leg(at), frame, expect, is_write: command.kind == Kind::Write }
+                Outgoing {
+                    leg: ticket.leg(at),
+                    frame,
+                    expect,
+                    is_write: command.kind == Kind::Write,
+                    has_copies: false,
+                }
             });
             while let Err((leg, error)) = effects.send_all(peer, client.0, &mut frames) {
                 self.on_lost(leg, fault_of(error, peer), now, effects);

@@ -121,7 +121,8 @@ impl Coordinator {
                 Dialect::Native => frame,
                 Dialect::CDynomite => for_c.frame(frame, request.protocol)?,
             };
-            let outgoing = Outgoing { leg: ticket.leg(0), frame, expect, is_write: kind == Kind::Write };
+            let outgoing =
+                Outgoing { leg: ticket.leg(0), frame, expect, is_write: kind == Kind::Write, has_copies: false };
             match request.command.routing {
                 // Also sent in states in which no other command reaches the datastore.
                 Routing::Operator => effects.to_datastore(lane, outgoing),

@@ -184,7 +184,7 @@ impl Coordinator {
             Protocol::Resp => (b"*2\r\n$3\r\nGET\r\n$16\r\ndyn_o_mite:probe\r\n", Expect::Resp),
             Protocol::Memcache => (b"get dyn_o_mite:probe\r\n", Expect::Values),
         };
-        let outgoing = Outgoing { leg: ticket.leg(0), frame, expect, is_write: false };
+        let outgoing = Outgoing { leg: ticket.leg(0), frame, expect, is_write: false, has_copies: false };
         let sent = send(&mut self.flight.local_datastore, (peer, Ask::Execute), 0, outgoing, effects);
         if sent.is_err() {
             self.flight.suspects.lose_probe(peer);

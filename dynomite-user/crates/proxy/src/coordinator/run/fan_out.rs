@@ -211,7 +211,8 @@ impl FanOut {
             (None, Dialect::Native) => &self.frame,
             (None, Dialect::CDynomite) => self.for_c.frame(&self.frame, protocol)?,
         };
-        let outgoing = Outgoing { leg, frame, expect: self.expect, is_write: kind == Kind::Write };
+        let has_copies = self.gather.plan().targets.len() > 1;
+        let outgoing = Outgoing { leg, frame, expect: self.expect, is_write: kind == Kind::Write, has_copies };
         let is_stored = target.peer == PeerId::SELF && !local_datastore.serves(kind);
         run::send(local_datastore, (target.peer, target.ask), self.lane, outgoing, effects)?;
         // The write waits for another state of this node. The request does not wait for it.

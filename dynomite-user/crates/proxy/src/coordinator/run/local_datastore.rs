@@ -123,7 +123,7 @@ impl LocalDatastore {
             return;
         }
         while let Some(Parked { lane, leg, frame, expect }) = self.parked.front() {
-            let outgoing = Outgoing { leg: *leg, frame, expect: *expect, is_write: true };
+            let outgoing = Outgoing { leg: *leg, frame, expect: *expect, is_write: true, has_copies: true };
             if effects.to_datastore(*lane, outgoing).is_err() {
                 return;
             }
@@ -170,7 +170,8 @@ mod tests {
                 recorder.datastore_is_down = word == "down";
             } else {
                 let is_write = word.starts_with('w');
-                let outgoing = Outgoing { leg: Leg(0), frame: word.as_bytes(), expect: Expect::Resp, is_write };
+                let outgoing =
+                    Outgoing { leg: Leg(0), frame: word.as_bytes(), expect: Expect::Resp, is_write, has_copies: false };
                 if local_datastore.ask(0, outgoing, &mut recorder).is_err() {
                     recorder.said.push(format!("-{word}"));
                 }

@@ -137,7 +137,7 @@ impl Flight {
         let is_write = !matches!(background.purpose, TaskPurpose::Fetch { .. });
         let lane = background.lane;
         let frame = background.script_call.frame(number, peer, dialect, ask, &self.repair_state.known);
-        let outgoing = Outgoing { leg: ticket.leg(number), frame, expect: Expect::Resp, is_write };
+        let outgoing = Outgoing { leg: ticket.leg(number), frame, expect: Expect::Resp, is_write, has_copies: false };
         if run::send(&mut self.local_datastore, (peer, ask), lane, outgoing, cx.effects).is_err() {
             self.on_background(ticket, number, None, cx);
         }
