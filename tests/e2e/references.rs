@@ -9,7 +9,7 @@ use dynomite_base::stats::render::{NodeIdentity, ProcessStats};
 use dynomite_base::{Histogram, Registry, Stat};
 use dynomite_tests::need::skip;
 use dynomite_tests::node::dynomite;
-use dynomite_tests::{Client, Cluster, Datastore, Kind, Lan, Node, NodeOptions, Shape, until};
+use dynomite_tests::{Client, Cluster, Datastore, Kind, Lan, Node, NodeOptions, Shape, exposition, until};
 
 use crate::manual::file;
 use crate::monitoring::node_with_expiring_certificate;
@@ -73,6 +73,8 @@ fn scrape_with(node: &Node, request: &str, names: &[&str]) -> String {
         scrape = node.get("/metrics");
         names.iter().all(|name| scrape.contains(&format!("# HELP dynomite_{name} ")))
     });
+    // This checks the format.
+    exposition::samples(&scrape);
     scrape
 }
 

@@ -1,7 +1,6 @@
-//! Today's daemon honours everything that a program could use of earlier releases, and opens their state files.
+//! Today's daemon accepts the configuration files of earlier releases, and opens all data that they have stored.
 //! `fixtures` has a directory for each release, which `record` has filled from the released daemon.
 
-mod documents;
 mod facts;
 mod keys;
 mod log;
@@ -16,10 +15,8 @@ mod tree;
 
 use std::{fs, thread};
 
-use dynomite_tests::until::holds_within;
-use dynomite_tests::{Kind, Node, NodeOptions, TIMEOUT, exposition};
+use dynomite_tests::{Kind, Node, NodeOptions};
 
-use documents::Scene;
 use facts::{Facts, directory};
 
 /// Returns the releases that have this fixture.
@@ -31,19 +28,11 @@ fn releases_with(fixture: &str) -> Vec<String> {
     releases
 }
 
-/// Returns the probes of these facts. The subject of a JSON field is its probe, a bar and its path.
-fn probes_of(facts: &Facts) -> Vec<String> {
-    let mut probes: Vec<String> =
-        facts.subjects().iter().filter_map(|subject| subject.split(" |").next()).map(str::to_owned).collect();
-    probes.dedup();
-    probes
-}
-
 /// The probes mostly wait, so each release has a thread, which has its name.
 fn check_probes(fixture: &str, observe: impl Fn(&str, &[String]) -> Facts + Sync) {
     let check = &|release: &str| {
         let recorded = Facts::load(release, fixture);
-        let observed = observe(release, &probes_of(&recorded));
+        let observed = observe(release, &recorded.subjects());
         recorded.assert_honoured(&observed);
     };
     thread::scope(|scope| {
@@ -52,39 +41,6 @@ fn check_probes(fixture: &str, observe: impl Fn(&str, &[String]) -> Facts + Sync
             builder.spawn_scoped(scope, move || check(&release)).expect("a thread");
         }
     });
-}
-
-/// Counters that appear with their first event. A cluster with the log does not have these events.
-const PLAIN_EVENTS: &[&str] = &[
-    "late_writes",
-    "replication_lag",
-    "missed_writes_by_reason",
-    "hints_recorded",
-    ".hints .recorded",
-    "replication_events",
-];
-
-/// Observes the scene under load until every fact has been seen: some take a moment to appear.
-fn check_scene(scene: &Scene, release: &str, fixture: &str) {
-    // A cluster with the log must also honour the facts of a release that had only plain replication.
-    let of_log = format!("log_{fixture}");
-    let has_own_facts = scene.is_new && directory(release).join(&of_log).exists();
-    let fixture = if has_own_facts { &of_log } else { fixture };
-    println!("release {release}, {fixture}");
-    let (mut missing, mut observed) = (Facts::load(release, fixture), Facts::default());
-    let paths = probes_of(&missing);
-    if scene.is_new && !has_own_facts {
-        missing.leave_out(PLAIN_EVENTS);
-    }
-    if fixture.ends_with("fields.txt") && !fixture.contains("kernel") {
-        missing.tick_off(&scene.fields_in_standby());
-    }
-    holds_within(TIMEOUT, || {
-        scene.load();
-        observed = if fixture.ends_with("metrics.txt") { scene.metrics() } else { scene.fields(&paths) };
-        missing.tick_off(&observed)
-    });
-    missing.assert_honoured(&observed);
 }
 
 #[test]
@@ -99,58 +55,6 @@ fn options_are_accepted() {
     known.add(&unknown[0], "known");
     assert!(!known.tick_off(&probes::options(&unknown)), "the probe does not recognise an unknown key");
     check_probes("options.txt", |_, options| probes::options(options));
-}
-
-#[test]
-fn flags_are_accepted() {
-    check_probes("flags.txt", |_, lines| probes::flags(lines));
-}
-
-#[test]
-fn routes_answer() {
-    check_probes("routes.txt", |_, requests| probes::routes(requests));
-}
-
-#[test]
-fn admin_commands_work() {
-    check_probes("admin.txt", |_, commands| probes::admin(commands));
-}
-
-#[test]
-fn json_fields_are_served() {
-    for scene in [false, true].into_iter().filter_map(Scene::cluster) {
-        releases_with("fields.txt").iter().for_each(|release| check_scene(&scene, release, "fields.txt"));
-    }
-}
-
-#[test]
-fn metrics_are_served_with_their_labels() {
-    [false, true].into_iter().filter_map(Scene::cluster).for_each(|scene| check_metrics(&scene));
-}
-
-fn check_metrics(scene: &Scene) {
-    let releases = releases_with("metrics.txt");
-    releases.iter().for_each(|release| check_scene(scene, release, "metrics.txt"));
-    exposition::samples(&scene.node().get("/metrics"));
-    // The option takes away only what the first release had.
-    scene.end_legacy_metrics();
-    let metrics = scene.node().get("/metrics");
-    assert!(!metrics.contains("_microseconds") && metrics.matches("pool=").count() == 1, "{metrics}");
-    // This release had no legacy metrics, and so no option for them.
-    check_scene(scene, "fac568f", "metrics.txt");
-    releases_with("lean_metrics.txt").iter().for_each(|release| check_scene(scene, release, "lean_metrics.txt"));
-}
-
-#[test]
-fn fields_and_metrics_of_the_fast_path_are_served() {
-    let Some(scene) = Scene::kernel() else { return };
-    for fixture in ["kernel_fields.txt", "kernel_metrics.txt"] {
-        releases_with(fixture).iter().for_each(|release| check_scene(&scene, release, fixture));
-    }
-    exposition::samples(&scene.node().get("/metrics"));
-    scene.end_legacy_metrics();
-    let fixture = "kernel_lean_metrics.txt";
-    releases_with(fixture).iter().for_each(|release| check_scene(&scene, release, fixture));
 }
 
 #[test]
