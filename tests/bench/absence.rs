@@ -24,7 +24,7 @@ pub fn run(args: &Args) -> Result<()> {
         return cut::run(args, cut, away);
     }
     let directory = tempfile::tempdir()?;
-    let shape = Shape::log(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display()));
+    let shape = Shape::log(1, 3, 1).line(&format!("state_directory: {}", directory.path().display()));
     let mut scene = Scene::start(args, &shape)?;
     let (before, mut kept) = (scene.nodes[0].process().rss(), (0, 0));
     let before_return = |nodes: &[Node]| kept = (nodes[0].process().rss(), figure(&nodes[0], "bytes"));

@@ -30,7 +30,7 @@ impl Racks {
     fn start(name: &'static str, level: &str, adjust: impl Fn(NodeOptions) -> NodeOptions) -> Result<Racks> {
         let (datastores, directory) = (datastores(3).context("redis-server is needed")?, tempfile::tempdir()?);
         let shape = Shape::redis(1, 3, 1)
-            .line(&format!("hints_directory: {}", directory.path().display()))
+            .line(&format!("state_directory: {}", directory.path().display()))
             .line(&format!("read_consistency: {level}"))
             .line(&format!("write_consistency: {level}"));
         let mut others = Vec::new();

@@ -166,7 +166,7 @@ fn log(args: &Args) -> Result<()> {
             let (datastores, directory) = (datastores(3).context("redis-server is needed")?, tempfile::tempdir()?);
             let lines = [
                 format!("replication: {replication}"),
-                format!("hints_directory: {}", directory.path().display()),
+                format!("state_directory: {}", directory.path().display()),
                 format!("read_consistency: {level}"),
                 format!("write_consistency: {level}"),
             ];

@@ -42,7 +42,7 @@ pub fn run(args: &Args) -> Result<()> {
         for (name, replication) in [("plain replication", "plain"), ("the log", "log")] {
             let lines = [
                 format!("replication: {replication}"),
-                format!("hints_directory: {}", directory.path().display()),
+                format!("state_directory: {}", directory.path().display()),
                 format!("read_consistency: {level}"),
                 format!("write_consistency: {level}"),
             ];

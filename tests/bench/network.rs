@@ -98,7 +98,7 @@ impl Sides {
     pub fn start(args: &Args, shape: Shape, one_way: Duration, side: fn(&Placement) -> usize) -> Result<Sides> {
         let (directory, network) = (tempfile::tempdir()?, Arc::new(Network::default()));
         network.set_delay(one_way);
-        let shape = shape.line(&format!("hints_directory: {}", directory.path().display()));
+        let shape = shape.line(&format!("state_directory: {}", directory.path().display()));
         let places = cluster::places(&shape);
         let relays = places.iter().map(|place| network.clone().relay(place)).collect::<Result<Vec<_>>>()?;
         let member = |place: &Placement| {

@@ -345,7 +345,7 @@ fn configuration(index: usize, scenario: &Scenario, options: &[String]) -> Resul
         ("servers", format!("['{DATASTORE}:1']")),
         ("read_consistency", scenario.level.name().into()),
         ("write_consistency", scenario.level.name().into()),
-        ("hints_directory", "node.disk".into()),
+        ("state_directory", "node.disk".into()),
         // Two workers on every machine, so that a scenario means the same everywhere.
         ("workers", "2".into()),
         // The clients move to the new process within a scenario.

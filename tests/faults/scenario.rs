@@ -165,7 +165,7 @@ pub enum Step {
     Skew(usize, i64),
     FillDisk(Target),
     FreeDisk(Target),
-    /// Every call to the file system of this node's `hints_directory` hangs.
+    /// Every call to the file system of this node's `state_directory` hangs.
     StallDisk(usize),
     ResumeDisk(usize),
     /// Copies the state directory and the datastore's files of a host whose node is stopped.

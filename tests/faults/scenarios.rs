@@ -125,11 +125,11 @@ const SCENARIOS: &[Scenario] = &[
     Scenario { name: "pause-then-restart", level: Quorum, workloads: &[Deletes, Sets, Counters], period_ms: 20,
         steps: &[Writes(300), Pause(Node(0)), Wait(600), Resume(Node(0)), Wait(2000),
             Stop(Node(1)), Wait(500), Start(Node(1)), Ready], ..BASE },
-    Scenario { name: "restarts-without-disk", options: &["hints_directory="],
+    Scenario { name: "restarts-without-disk", options: &["state_directory="],
         steps: &[Writes(200), Stop(Node(0)), Wait(600), Start(Node(0)), Ready, Writes(200),
             Stop(Node(1)), Wait(600), Start(Node(1)), Ready], ..AT_ONE },
     // The only node that has stopped in order lacks writes that the datastores of the killed ones have.
-    Scenario { name: "all-restart-without-disk", level: Quorum, options: &["hints_directory="],
+    Scenario { name: "all-restart-without-disk", level: Quorum, options: &["state_directory="],
         workloads: &[Sets, Counters, Deletes], period_ms: 50, steps: &[Writes(300), Stop(Node(2)), Writes(100),
             Kill(Node(0)), Kill(Node(1)), Start(Node(2)), Start(Node(0)), Start(Node(1)), Ready, Writes(100)], ..LOG },
     Scenario { name: "hot-restarts",

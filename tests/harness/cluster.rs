@@ -50,7 +50,7 @@ impl Shape {
         Shape { embedded: false, ..Shape::embedded(datacenters, racks, nodes) }
     }
 
-    /// A cluster with the default replication, which is the log. The log is only in memory, unless a test adds `hints_directory`.
+    /// A cluster with the default replication, which is the log. The log is only in memory, unless a test adds `state_directory`.
     pub fn log(datacenters: usize, racks: usize, nodes: usize) -> Shape {
         Shape::redis(datacenters, racks, nodes).line("replication: auto")
     }

@@ -1,7 +1,7 @@
 //! Clusters with the log that have ended while a replica lacked writes: how a release writes their samples, and how
 //! today's daemon must go on from them.
 //!
-//! A sample has a directory for each host, with its `hints_directory` as `state`, and its datastore's keys and markers as
+//! A sample has a directory for each host, with its `state_directory` as `state`, and its datastore's keys and markers as
 //! `dump.rdb`. A host of memcached has `items` instead.
 
 use std::fs::{self, File};
@@ -76,7 +76,7 @@ impl Site {
             let state = host_directory(root.path(), host).join("state");
             let options = settings(&shape, &places[host], &places, Some(&datastore));
             let options = NodeOptions { program: program.to_owned(), ..options };
-            let node = Node::start_unchecked(options.line(&format!("hints_directory: {}", state.display())));
+            let node = Node::start_unchecked(options.line(&format!("state_directory: {}", state.display())));
             Member { place: places[host].clone(), node, datastore: Some(datastore) }
         };
         let members = datastores.into_iter().enumerate().map(start_node).collect();

@@ -1,4 +1,4 @@
-//! The files in `hints_directory`: how a release writes the samples, and what today's daemon must find in them.
+//! The files in `state_directory`: how a release writes the samples, and what today's daemon must find in them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -36,7 +36,7 @@ fn one_rack() -> [Placement; 3] {
 fn options(place: &Placement, seeds: &[Placement], datastore: &Datastore, state: &Path) -> NodeOptions {
     let all: Vec<Placement> = seeds.iter().filter(|seed| *seed != place).chain([place]).cloned().collect();
     let shape = Shape::redis(1, 1, 1);
-    settings(&shape, place, &all, Some(datastore)).line(&format!("hints_directory: {}", state.display()))
+    settings(&shape, place, &all, Some(datastore)).line(&format!("state_directory: {}", state.display()))
 }
 
 fn json_of(node: &Node, path: &str) -> Json {

@@ -134,7 +134,7 @@ pub fn run(args: Args) -> Result<()> {
     }
     for member in &members {
         let conf: PathBuf = directory.join(format!("{}.yml", member.name));
-        let state = format!("hints_directory: {:?}", directory.join(&member.name).display().to_string());
+        let state = format!("state_directory: {:?}", directory.join(&member.name).display().to_string());
         let name = |line: &str| line.split(':').next().map(str::to_owned);
         let mut lines = vec!["enable_gossip: true".to_owned(), state];
         lines.retain(|line| args.line.iter().all(|given| name(given) != name(line)));

@@ -33,6 +33,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("dynomite-user/crates/ring", IO),
     ("dynomite-user/crates/state/src/hints", IO),
     ("dynomite-user/crates/state/src/hot_cache", IO),
+    ("dynomite-user/crates/stored", IO),
     ("dynomite-user/crates/tls", &["TcpStream"]),
     // The modules within a crate form a ladder, too.
     ("dynomite-user/crates/log/src/repair", &["crate::replica"]),

@@ -12,8 +12,8 @@ use super::parse::variables::{self, LITERAL_TAG};
 use super::parse::{self, Scalar, YamlEntry, YamlNode};
 use super::problem::Problem;
 use super::{
-    Config, GuardMode, HotKeysMode, INSTALLATION, LoadedConfig, Replication, Xdp, encryption, nodes, secrets, settings,
-    users,
+    Config, GuardMode, HotKeysMode, INSTALLATION, LoadedConfig, Replication, Xdp, encryption, nodes, old_options,
+    secrets, settings, users,
 };
 
 /// Options for which `null` is refused, because releases have read it as a text. Leaving one of these unset instead would
@@ -85,6 +85,7 @@ impl Checker {
     fn pool(&mut self, pool: &mut YamlEntry, complete: bool) -> Config {
         let mut config = Config::blank(&pool.key);
         put_defaults(options::rows(), &mut config);
+        old_options::migrate(&mut pool.node, &mut self.problems, &mut self.warnings);
         match &mut pool.node {
             YamlNode::Map(entries) => self.entries(entries, &mut config, OptionTable::Pool),
             YamlNode::Empty if !complete => {}
@@ -394,7 +395,7 @@ impl OptionTable {
     }
 
     fn row(self, name: &str) -> Option<&'static OptionRow> {
-        self.rows().into_iter().find(|row| row.name == options::main_name(name))
+        self.rows().into_iter().find(|row| row.name == name)
     }
 
     /// Suggests the option that an unknown name may stand for.

@@ -1,6 +1,7 @@
 //! The YAML file → settings of each part; every problem at once.
 //! Owns: `Config`, a plain struct that the daemon takes apart. Knows nothing of: sockets, and which part uses which setting.
-//! In reading order: `options` (the table of keys), `parse` (YAML → keys and texts), `value` (texts → values), `check`
+//! In reading order: `options` (the table of keys), `parse` (YAML → keys and texts), `old_options` (old keys → today's),
+//! `value` (texts → values), `check`
 //! (all of it → `Config`, or every problem; `nodes`: this node against the others), `lookup` (hosts and files), `reference` (the table → conf/reference.yml),
 //! `settings` (what is in use, and what a reload changes).
 
@@ -10,6 +11,7 @@ mod check;
 mod encryption;
 pub mod lookup;
 mod nodes;
+mod old_options;
 mod open_ports;
 pub mod options;
 mod parse;

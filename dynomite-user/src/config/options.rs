@@ -61,8 +61,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                  TOKEN`. Environment variables are expanded as in requirepass.",
                 |config, value| config.admin_token = Some(value.text().to_owned());
             "admin_token_file" Path, Absent("/etc/dynomite/admin_token"), live admin_token_file,
-                "A file of at most 64 KiB whose only line is admin_token. stats_token_file is another name for this \
-                 option.",
+                "A file of at most 64 KiB whose only line is admin_token.",
                 |config, value| config.admin_token_file = Some(value.text().into());
             "protect_key_names" Flag, Is("false"), live protect_key_names,
                 "stats_listen shows the names of keys only to requests that may change the node. This option needs \
@@ -185,8 +184,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "state_directory" Path, Absent("/var/lib/dynomite"),
                 "Where the node saves its log or hints, the members, their tokens and the cluster identity. Hints are \
                  saved within a second. If unset, the node uses systemd's StateDirectory=, or else only memory: a \
-                 stopping node then passes its hints to a peer, and a killed node loses them. hints_directory is \
-                 another name for this option.",
+                 stopping node then passes its hints to a peer, and a killed node loses them.",
                 |config, value| config.state_directory = Some(directory(value.text())?);
             "hints_bytes_max" Bytes(0, 1 << 40), Is("67108864"),
                 "The memory for hints, which name the keys whose writes a replica has missed. Beyond it, that replica \
@@ -462,7 +460,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
         },
     ),
     (
-        "Accepted from older files, without effect",
+        "Accepted from the files of C Dynomite, without effect",
         rows! {
             "stats_interval" Obsolete, Is("30000"), "metrics are always current";
             "dyn_read_timeout" Obsolete, Is("10000"), "timeout is what counts";
@@ -471,7 +469,6 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "dyn_connections" Obsolete, Is("100"), "local_peer_connections and remote_peer_connections are what counts";
             "distribution" Obsolete, Is("vnode"), "keys are distributed by token";
             "server_connections" Obsolete, Is("1"), "datastore_connections is what counts";
-            "fill_bytes_per_second" Obsolete, Is("0"), "heal_keys_per_second limits a join";
             "recon_key_file" Obsolete, Is("conf/recon_key.pem"), "there is no reconciliation";
             "recon_iv_file" Obsolete, Is("conf/recon_iv.pem"), "there is no reconciliation";
         },
@@ -480,13 +477,4 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
 
 pub fn rows() -> impl Iterator<Item = &'static OptionRow> {
     GROUPS.iter().flat_map(|(_, rows)| rows.iter())
-}
-
-/// Returns the name that the table has for a key of a file.
-pub fn main_name(key: &str) -> &str {
-    match key {
-        "stats_token_file" => "admin_token_file",
-        "hints_directory" => "state_directory",
-        key => key,
-    }
 }

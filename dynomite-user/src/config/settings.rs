@@ -17,7 +17,7 @@ const PROTECTING: [&str; 5] = ["admin_token", "admin_token_file", "protect_key_n
 pub fn texts(pool: &YamlNode) -> BTreeMap<String, String> {
     fn collect(entries: &[YamlEntry], prefix: &str, texts: &mut BTreeMap<String, String>) {
         for YamlEntry { key, node, .. } in entries {
-            let name = format!("{prefix}{}", options::main_name(key));
+            let name = format!("{prefix}{key}");
             match node {
                 YamlNode::Empty | YamlNode::Null => {}
                 YamlNode::Scalar(scalar) => _ = texts.insert(name, scalar.text.clone()),
@@ -79,10 +79,6 @@ impl LoadedConfig {
             let is_secret = matches!(row.kind, OptionKind::Secret);
             settings.push(Setting::new(name, value, origin, is_secret, row.live.is_some()));
         });
-        // Programs ask for the option by its first name.
-        let mut renamed = settings.iter().find(|setting| setting.name == "state_directory").cloned();
-        renamed.iter_mut().for_each(|setting| "hints_directory".clone_into(&mut setting.name));
-        settings.extend(renamed);
         settings
     }
 }
@@ -143,8 +139,8 @@ mod tests {
     }
 
     #[test]
-    fn the_token_file_has_two_names_and_only_the_file_sets_it() {
-        let mut loaded = load("  stats_token_file: token\n");
+    fn only_the_file_sets_the_token() {
+        let mut loaded = load("  admin_token_file: token\n");
         assert_eq!(loaded.config.admin_token_file, Some("token".into()));
         assert!(loaded.settings().iter().any(|one| one.name == "admin_token_file" && one.shown() == "token"));
         assert!(loaded.config.set_live("admin_token", "mine").is_err());

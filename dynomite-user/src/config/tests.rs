@@ -1,6 +1,7 @@
 //! Complete configurations: their values and errors.
 
 mod forms;
+mod old_options;
 mod samples;
 
 use std::path::{Path, PathBuf};

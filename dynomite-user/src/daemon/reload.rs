@@ -308,10 +308,7 @@ impl InUse {
         let files = self.config.password_file.as_ref().zip(loaded.config.password_file.as_ref());
         let is_rotated = files.is_some_and(|(old, new)| old == new && old.in_use().overlap(&new.in_use()));
         let mut differences = differences(&self.file, &loaded.settings());
-        differences.retain(|one| {
-            let name = one.after.name.as_str();
-            config::options::main_name(name) == name && !(is_rotated && name == "requirepass")
-        });
+        differences.retain(|one| !(is_rotated && one.after.name == "requirepass"));
         differences
     }
 }

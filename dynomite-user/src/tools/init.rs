@@ -246,8 +246,9 @@ fn read_plan(root: &Path) -> anyhow::Result<Option<Plan>> {
     }
     let read = || -> anyhow::Result<Plan> {
         let text = dynomite_base::text_file::read(&path, 16 << 20).map_err(anyhow::Error::msg)?;
-        let plan: Plan = serde_json::from_str(&text)?;
+        let mut plan: Plan = serde_json::from_str(&text)?;
         ensure!(plan.format == FORMAT, "it has format {}, and this program knows format {FORMAT}", plan.format);
+        dynomite_stored::options::migrate(&mut plan.options).map_err(anyhow::Error::msg)?;
         Ok(plan)
     };
     read().map(Some).with_context(|| format!("{} cannot be used", path.display()))

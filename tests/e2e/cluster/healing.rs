@@ -120,7 +120,7 @@ fn a_replaced_process_takes_part_in_healing() {
 #[test]
 fn hints_survive_a_killed_coordinator() {
     let directory = tempfile::tempdir().expect("a directory");
-    let shape = Shape::redis(1, 2, 1).line(&format!("hints_directory: {}", directory.path().display()));
+    let shape = Shape::redis(1, 2, 1).line(&format!("state_directory: {}", directory.path().display()));
     let Some(mut cluster) = Cluster::start(shape) else { return };
     cluster.members[1].node.kill();
     let mut client = cluster.client(0);
@@ -195,7 +195,7 @@ fn a_node_without_a_file_passes_its_hints_on_when_it_stops() {
 #[test]
 fn a_replica_whose_hints_were_lost_is_rebuilt_before_it_is_read() {
     let directory = tempfile::tempdir().expect("a directory");
-    check_return(Shape::redis(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display())), |cluster| {
+    check_return(Shape::redis(1, 3, 1).line(&format!("state_directory: {}", directory.path().display())), |cluster| {
         let node = &mut cluster.members[0].node;
         node.kill();
         let files = std::fs::read_dir(directory.path()).expect("a directory").flatten();
@@ -213,7 +213,7 @@ fn a_replica_whose_hints_were_lost_is_rebuilt_before_it_is_read() {
 #[test]
 fn a_node_that_has_lost_its_hints_does_not_overrule_the_other_replicas() {
     let directory = tempfile::tempdir().expect("a directory");
-    let shape = Shape::redis(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display()));
+    let shape = Shape::redis(1, 3, 1).line(&format!("state_directory: {}", directory.path().display()));
     let Some(mut cluster) = Cluster::start(shape) else { return };
     cluster.members[0].node.kill();
     let mut datastores = cluster.datastores();
@@ -375,7 +375,7 @@ fn memcached_gets_what_it_has_missed() {
 /// Its node goes on running. Without persistence the datastore is empty then, and must not be a source for others.
 #[test]
 fn a_datastore_that_has_lost_its_data_gets_them_back() {
-    let directory = "hints_directory: /proc/no/such/directory";
+    let directory = "state_directory: /proc/no/such/directory";
     let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1).line(directory)) else { return };
     let mut client = cluster.client(1);
     for number in 0..500 {
@@ -506,7 +506,7 @@ fn a_repair_without_hints_is_refused() {
 #[test]
 fn a_rebuild_goes_on_after_a_crash() {
     let directory = tempfile::tempdir().expect("a directory");
-    let shape = Shape::redis(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display()));
+    let shape = Shape::redis(1, 3, 1).line(&format!("state_directory: {}", directory.path().display()));
     let Some(mut cluster) = Cluster::start(shape.line("compare_percent: 0").line("heal_keys_per_second: 200")) else {
         return;
     };

@@ -17,7 +17,7 @@ fn start_with_gossip(shape: Shape) -> Option<(Cluster, Vec<TempDir>)> {
         let datastore = if shape.embedded { None } else { Some(Datastore::redis()?) };
         let (directory, seed) = (TempDir::new().expect("a directory"), &places[usize::from(number == 0)]);
         let settings = settings(&shape, place, &[place.clone(), seed.clone()], datastore.as_ref())
-            .line(&format!("hints_directory: {}", directory.path().display()));
+            .line(&format!("state_directory: {}", directory.path().display()));
         members.push(Member { place: place.clone(), node: Node::start_unchecked(settings), datastore });
         directories.push(directory);
     }
@@ -191,7 +191,7 @@ fn all_nodes_of_the_only_rack_come_back_at_each_others_addresses() {
         place.host = cluster.members[(number + 1) % 3].place.host;
     }
     for (member, place) in cluster.members.iter_mut().zip(&places) {
-        let is_directory = |line: &&String| line.starts_with("hints_directory");
+        let is_directory = |line: &&String| line.starts_with("state_directory");
         let directory = member.node.settings.lines.iter().find(is_directory).expect("it has one").clone();
         member.node.settings = settings(&cluster.shape, place, &places, member.datastore.as_ref()).line(&directory);
         member.node.launch();
@@ -260,7 +260,7 @@ fn groups_of_a_new_cluster_that_start_apart_become_one() {
     let (places, directories) = (places(&shape), [(); 4].map(|()| TempDir::new().expect("a directory")));
     let start = |number: usize| {
         let place: &Placement = &places[number];
-        let directory = format!("hints_directory: {}", directories[number].path().display());
+        let directory = format!("state_directory: {}", directories[number].path().display());
         let node = Node::start(settings(&shape, place, &places, None).line(&directory));
         Member { place: place.clone(), node, datastore: None }
     };

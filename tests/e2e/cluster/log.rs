@@ -314,7 +314,7 @@ fn beyond_its_limit_the_log_drops_entries_and_the_absent_replica_is_rebuilt() {
     let directory = tempfile::tempdir().unwrap();
     let shape = Shape::log(1, 3, 1)
         .line("log_bytes_max: 1MB")
-        .line(&format!("hints_directory: {}", directory.path().display()));
+        .line(&format!("state_directory: {}", directory.path().display()));
     let Some((mut cluster, _)) = start(shape) else { return };
     let mut client = cluster.client(0);
     client.ask("SET deleted 1");
@@ -340,7 +340,7 @@ fn beyond_its_limit_the_log_drops_entries_and_the_absent_replica_is_rebuilt() {
 #[test]
 fn a_replaced_process_serves_its_clients_through_its_successor() {
     let directory = tempfile::tempdir().unwrap();
-    let shape = at_quorum(Shape::log(1, 3, 1)).line(&format!("hints_directory: {}", directory.path().display()));
+    let shape = at_quorum(Shape::log(1, 3, 1)).line(&format!("state_directory: {}", directory.path().display()));
     let Some((mut cluster, leader)) = start(shape) else { return };
     let mut clients = [cluster.client(leader), cluster.client((leader + 1) % 3)];
     std::thread::scope(|scope| {
@@ -418,7 +418,7 @@ fn push_in_vain(cluster: &mut Cluster, leader: usize, value: &str) {
 #[test]
 fn of_two_tainted_values_that_one_stays_in_which_no_write_counts_twice() {
     let directory = tempfile::tempdir().unwrap();
-    let shape = at_quorum(Shape::log(1, 3, 1)).line(&format!("hints_directory: {}", directory.path().display()));
+    let shape = at_quorum(Shape::log(1, 3, 1)).line(&format!("state_directory: {}", directory.path().display()));
     let Some((mut cluster, first)) = start(shape) else { return };
     // No log has the first element, so the replica that loses its data cannot make the list from its log.
     cluster.datastores().iter_mut().for_each(|datastore| _ = datastore.ask("RPUSH list old"));

@@ -208,7 +208,7 @@ fn a_replica_that_fails_to_begin_the_log_causes_no_error() {
 #[test]
 fn a_node_with_the_files_of_an_earlier_log_is_rebuilt_and_changes_no_other_replica() {
     let directory = tempfile::tempdir().unwrap();
-    let shape = Shape::log(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display()));
+    let shape = Shape::log(1, 3, 1).line(&format!("state_directory: {}", directory.path().display()));
     let Some(mut cluster) = start(shape) else { return };
     assert_eq!(cluster.client(2).ask("MSET old 1 k 1"), Value::ok());
     until("the log has dropped its entries", || {
@@ -289,7 +289,7 @@ fn a_replica_that_is_down_while_the_log_ends_brings_no_deleted_key_back() {
     for has_directory in [true, false] {
         let (directory, mut shape) =
             (tempfile::tempdir().unwrap(), Shape::log(1, 3, 1).line("write_consistency: dc_quorum"));
-        shape.lines.extend(has_directory.then(|| format!("hints_directory: {}", directory.path().display())));
+        shape.lines.extend(has_directory.then(|| format!("state_directory: {}", directory.path().display())));
         let Some(mut cluster) = start(shape) else { return };
         assert_eq!(cluster.client(1).ask("MSET deleted 1 kept 1"), Value::ok());
         cluster.until_equal();
@@ -309,7 +309,7 @@ fn a_replica_that_is_down_while_the_log_ends_brings_no_deleted_key_back() {
 fn the_writes_that_one_replica_has_alone_survive_the_end_of_the_log() {
     for plain in [1, 2] {
         let directory = tempfile::tempdir().unwrap();
-        let shape = Shape::log(1, 3, 1).line(&format!("hints_directory: {}", directory.path().display()));
+        let shape = Shape::log(1, 3, 1).line(&format!("state_directory: {}", directory.path().display()));
         let Some(mut cluster) = start(shape) else { return };
         assert_eq!(cluster.client(0).ask("SET n 10"), Value::ok());
         cluster.until_equal();

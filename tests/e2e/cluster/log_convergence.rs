@@ -11,7 +11,7 @@ use super::log_choice::start;
 
 /// Starts two datacenters of one node, whose logs are in this directory.
 pub fn two_datacenters(directory: &TempDir) -> Option<Cluster> {
-    start(Shape::log(2, 1, 1).line(&format!("hints_directory: {}", directory.path().display())))
+    start(Shape::log(2, 1, 1).line(&format!("state_directory: {}", directory.path().display())))
 }
 
 /// Lets each of two nodes take writes while the other one is stopped. The first one has just been started in the end.
@@ -223,7 +223,7 @@ fn a_script_is_not_repeated_after_its_datastore_has_died() {
 fn a_script_cannot_take_an_undeclared_lock_that_has_expired_too_early() {
     let directory = tempfile::tempdir().unwrap();
     let shape = Shape::log(1, 3, 1).line("read_consistency: dc_quorum").line("write_consistency: dc_quorum");
-    let Some(mut cluster) = start(shape.line(&format!("hints_directory: {}", directory.path().display()))) else {
+    let Some(mut cluster) = start(shape.line(&format!("state_directory: {}", directory.path().display()))) else {
         return;
     };
     let leader = cluster.until_led();

@@ -96,7 +96,7 @@ fn a_leader_that_has_evicted_everything_keeps_counters_and_locks() {
 fn the_files_restore_the_writes_since_the_last_save_after_all_processes_have_died() {
     let directory = tempfile::tempdir().unwrap();
     let shape = Shape::log(1, 3, 1).line("log_bytes_max: 2MB");
-    let Some(mut cluster) = start_newest(shape.line(&format!("hints_directory: {}", directory.path().display())))
+    let Some(mut cluster) = start_newest(shape.line(&format!("state_directory: {}", directory.path().display())))
     else {
         return;
     };
@@ -168,7 +168,7 @@ fn an_emptied_cache_is_no_loss() {
 fn a_failed_sync_is_reported_and_loses_no_write() {
     let directory = tempfile::tempdir().unwrap();
     let shape = Shape::log(1, 3, 1).line("log_bytes_max: 2MB");
-    let Some(cluster) = start_newest(shape.line(&format!("hints_directory: {}", directory.path().display()))) else {
+    let Some(cluster) = start_newest(shape.line(&format!("state_directory: {}", directory.path().display()))) else {
         return;
     };
     let node = &cluster.members[2].node;

@@ -7,7 +7,7 @@ use dynomite_tests::{Cluster, Shape, Value, until};
 use super::log_losses::start_newest;
 
 fn start(racks: usize, directory: &Path, lines: &[&str]) -> Option<Cluster> {
-    let shape = Shape::log(1, racks, 1).line(&format!("hints_directory: {}", directory.display()));
+    let shape = Shape::log(1, racks, 1).line(&format!("state_directory: {}", directory.display()));
     start_newest(lines.iter().fold(shape, |shape, line| shape.line(line)))
 }
 

@@ -97,7 +97,7 @@ fn a_datastore_without_xsetid_keeps_its_entries_until_it_gets_a_copy() {
 
 /// Returns three racks whose killed leader has executed a SADD, that leader, and the followers, which `hinder` has changed before.
 fn after_a_lost_leader(directory: &Path, hinder: impl Fn(&mut Cluster, usize)) -> Option<(Cluster, usize, [usize; 2])> {
-    let mut cluster = start(at_quorum(Shape::log(1, 3, 1).line(&format!("hints_directory: {}", directory.display()))))?;
+    let mut cluster = start(at_quorum(Shape::log(1, 3, 1).line(&format!("state_directory: {}", directory.display()))))?;
     let leader = cluster.until_led();
     let followers = [1, 2].map(|step| (leader + step) % 3);
     for at in followers {
@@ -124,7 +124,7 @@ fn a_denied_effect_waits_for_its_permission_and_outlives_its_origin() {
     }
     let origin = &mut cluster.members[leader];
     origin.datastore.as_mut().unwrap().restart();
-    origin.node.settings.lines.retain(|line| !line.starts_with("hints_directory"));
+    origin.node.settings.lines.retain(|line| !line.starts_with("state_directory"));
     origin.node.launch();
     assert!(cluster.client(followers[0]).ask("SCARD s").is_error());
     followers.iter().for_each(|at| configure(&cluster, *at, "ACL SETUSER default +sadd"));

@@ -104,7 +104,7 @@ fn a_peer_with_another_ring_reads_a_key_that_the_node_does_not_own() {
 #[test]
 fn racks_grow_one_after_the_other_while_clients_count_and_wait() {
     let directory = tempfile::tempdir().unwrap();
-    let shape = at_quorum(gossiping(2, 1)).line(&format!("hints_directory: {}", directory.path().display()));
+    let shape = at_quorum(gossiping(2, 1)).line(&format!("state_directory: {}", directory.path().display()));
     let Some(mut cluster) = start(shape) else { return };
     fill(&cluster);
     let wait = |(line, number): (&str, usize)| {
@@ -165,7 +165,7 @@ fn a_node_moves_and_then_leaves_its_rack_while_clients_count() {
 #[test]
 fn a_node_takes_the_place_of_a_dead_one_and_keeps_its_log_when_its_file_is_edited() {
     let directory = tempfile::tempdir().unwrap();
-    let shape = gossiping(2, 1).line(&format!("hints_directory: {}", directory.path().display()));
+    let shape = gossiping(2, 1).line(&format!("state_directory: {}", directory.path().display()));
     let Some(mut cluster) = start_racks(shape, &[&[0], &[QUARTER, 2 * QUARTER, 3 * QUARTER]]) else { return };
     fill(&cluster);
     until_placed(&cluster);

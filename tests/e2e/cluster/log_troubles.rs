@@ -23,7 +23,7 @@ fn until_unready(cluster: &Cluster, why: &str) {
 /// Starts a cluster whose nodes know that all of them have the log.
 fn start_with_files(shape: Shape) -> Option<(Cluster, tempfile::TempDir)> {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = start(shape.line(&format!("hints_directory: {}", directory.path().display())))?;
+    let cluster = start(shape.line(&format!("state_directory: {}", directory.path().display())))?;
     until_all_have_met(&cluster, &directory);
     Some((cluster, directory))
 }
@@ -77,7 +77,7 @@ fn meet(cluster: &mut Cluster, directory: &tempfile::TempDir) {
 fn begin_alone(last: &mut Member, directory: &tempfile::TempDir) {
     last.node.kill();
     last.datastore.as_mut().expect("it has one").restart();
-    let is_kept = |line: &String| !["dyn_seeds:", "- ", "hints_directory"].iter().any(|start| line.starts_with(start));
+    let is_kept = |line: &String| !["dyn_seeds:", "- ", "state_directory"].iter().any(|start| line.starts_with(start));
     last.node.settings.lines.retain(is_kept);
     last.node.settings.lines.push("dyn_seed_provider: file_provider".into());
     last.node.settings.lines.push(format!("dyn_seed_file: {}", directory.path().join("seeds").display()));
@@ -177,7 +177,7 @@ fn its_deletions_reach_the_cluster_and_spare_later_writes() {
     for has_keys in [true, false] {
         let Some(lan) = Lan::new(3) else { return };
         let (directory, shape) = (tempfile::tempdir().unwrap(), Shape::log(1, 3, 1).line("cluster_name: one"));
-        let shape = shape.line(&format!("hints_directory: {}", directory.path().display()));
+        let shape = shape.line(&format!("state_directory: {}", directory.path().display()));
         let Some(mut cluster) = Cluster::start_on(shape, &lan) else { return };
         cluster.until_led();
         until_all_have_met(&cluster, &directory);

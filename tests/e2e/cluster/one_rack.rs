@@ -142,7 +142,7 @@ fn a_move_or_a_leave_that_a_change_of_state_ends_leaves_no_copies() {
 fn the_ring_survives_a_restart_of_all_nodes_with_their_old_files() {
     let directory = tempfile::tempdir().expect("a directory");
     let shape = Shape::redis(1, 1, 3).line("enable_gossip: true");
-    let Some(mut cluster) = Cluster::start(shape.line(&format!("hints_directory: {}", directory.path().display())))
+    let Some(mut cluster) = Cluster::start(shape.line(&format!("state_directory: {}", directory.path().display())))
     else {
         return;
     };

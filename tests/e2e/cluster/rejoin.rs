@@ -74,7 +74,7 @@ fn a_node_that_had_left_copies_its_keys() {
 fn an_empty_node_is_filled_from_a_replica_that_starts_late() {
     // With saved members it serves before any other node answers.
     let directory = tempfile::tempdir().expect("a directory");
-    let shape = gossiping(Shape::redis(1, 2, 1)).line(&format!("hints_directory: {}", directory.path().display()));
+    let shape = gossiping(Shape::redis(1, 2, 1)).line(&format!("state_directory: {}", directory.path().display()));
     let Some(mut cluster) = Cluster::start(shape) else { return };
     set_keys(&cluster.members[0].node);
     (0..2).for_each(|member| until_has_keys(&cluster, member));
@@ -91,7 +91,7 @@ fn an_empty_node_is_filled_from_a_replica_that_starts_late() {
 #[test]
 fn a_node_that_starts_before_its_seed_has_the_whole_ring() {
     let directory = tempfile::tempdir().expect("a directory");
-    let shape = gossiping(Shape::embedded(1, 1, 3)).line(&format!("hints_directory: {}", directory.path().display()));
+    let shape = gossiping(Shape::embedded(1, 1, 3)).line(&format!("state_directory: {}", directory.path().display()));
     let places = places(&shape);
     let start = |(own, seed): (usize, usize)| {
         Node::start(settings(&shape, &places[own], &[places[own].clone(), places[seed].clone()], None))

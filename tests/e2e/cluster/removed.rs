@@ -12,7 +12,7 @@ const REMOVED: &str = "an operator has removed this node from the cluster";
 fn three_racks(replication: &str, directory: &TempDir) -> Shape {
     let shape = at_quorum(Shape::redis(1, 3, 1)).line(&format!("replication: {replication}"));
     let shape = shape.line("enable_gossip: true").line("fill_empty_datastore: true");
-    shape.line(&format!("hints_directory: {}", directory.path().display()))
+    shape.line(&format!("state_directory: {}", directory.path().display()))
 }
 
 fn members(node: &Node) -> usize {
@@ -174,8 +174,8 @@ fn a_new_installation_takes_the_place_of_a_removed_one_by_itself() {
     set_keys(&cluster.members[0].node, "v");
     lose_last(&mut cluster);
     let lines = &mut cluster.members[2].node.settings.lines;
-    lines.retain(|line| !line.starts_with("hints_directory"));
-    lines.push(format!("hints_directory: {}", empty.path().display()));
+    lines.retain(|line| !line.starts_with("state_directory"));
+    lines.push(format!("state_directory: {}", empty.path().display()));
     cluster.members[2].node.restart();
     until_filled(&cluster, "v");
 

@@ -40,7 +40,7 @@ fn only_its_user_may_read_the_state_of_a_daemon() {
     let (directory, Some(datastore)) = (tempfile::tempdir().expect("a directory"), Datastore::redis()) else { return };
     let [configuration, pid_file, state] = ["node.yml", "pid", "state"].map(|name| directory.path().join(name));
     let options =
-        NodeOptions::before(&datastore).line("replication: log").line(&format!("hints_directory: {}", state.display()));
+        NodeOptions::before(&datastore).line("replication: log").line(&format!("state_directory: {}", state.display()));
     fs::write(&configuration, options.yaml()).expect("written");
     assert!(
         Command::new(dynomite()).arg("-dc").arg(&configuration).arg("-p").arg(&pid_file).status().unwrap().success()

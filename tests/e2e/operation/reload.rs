@@ -181,7 +181,7 @@ fn an_invalid_change_has_no_effect() {
 fn the_token_file_is_read_by_a_reload() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     let mut node = Node::start(NodeOptions::embedded(Kind::Redis));
-    node.settings.lines.push(format!("stats_token_file: {}", file.path().display()));
+    node.settings.lines.push(format!("admin_token_file: {}", file.path().display()));
     node.write_configuration();
     let reload = |token: &str| {
         node.http("POST", "/v1/reload", &format!("Content-Length: 0\r\nAuthorization: Bearer {token}\r\n"))
@@ -191,6 +191,18 @@ fn the_token_file_is_read_by_a_reload() {
         assert!(reload(old).1.contains(r#""needs_restart":[]"#));
         assert_eq!((reload(old).0, reload(new).0), (401, 200));
     }
+}
+
+#[test]
+fn a_reload_renames_an_old_option() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(file.path(), "secret").expect("written");
+    let mut node = Node::start(NodeOptions::embedded(Kind::Redis));
+    node.settings.lines.push(format!("stats_token_file: {}", file.path().display()));
+    node.write_configuration();
+    let reload = || node.http("POST", "/v1/reload", "Content-Length: 0\r\n").0;
+    assert_eq!((reload(), reload()), (200, 401));
+    until("the node has warned", || node.log().contains(r#"is now called "admin_token_file": rename it"#));
 }
 
 #[test]

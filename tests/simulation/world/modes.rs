@@ -138,7 +138,7 @@ impl Modes {
             has_plain_keys: false,
             emptied: None,
             counts: ModeCounts::default(),
-            history: vec![format!("racks {shape:?} of {per_rack}, {level:?}, hints_directory: {is_kept}")],
+            history: vec![format!("racks {shape:?} of {per_rack}, {level:?}, state_directory: {is_kept}")],
         };
         let levels = Levels { read: level, write: level, repairs: false, hot_keys: false, heals: true };
         let (clients, faults) = Default::default();

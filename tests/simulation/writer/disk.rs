@@ -7,7 +7,7 @@ use dynomite_log::record::Recovered;
 use dynomite_mode::Note;
 
 pub struct Disk {
-    /// The node has `hints_directory`.
+    /// The node has `state_directory`.
     pub is_kept: bool,
     /// An earlier release has run the node since the log was last open.
     pub is_stale: bool,

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
 use dynomite_base::text_file;
+use dynomite_stored::options::current_name;
 
 use super::joined;
 use super::plan::{Plan, PlannedNode, scalar};
-use crate::config::{self, options::main_name};
+use crate::config;
 
 const FILE_BYTES_MAX: usize = 4 << 20;
 
@@ -31,7 +32,7 @@ pub fn configuration(
         let new = config::check(&after).map_err(joined)?.settings();
         // The file may have forms of YAML that lines do not show.
         let old = config::check(&before).map_or_else(|_| new.clone(), |old| old.settings());
-        let is_meant = |name: &str| options.iter().any(|option| option == main_name(name));
+        let is_meant = |name: &str| options.iter().any(|option| option == name);
         ensure!(
             old.iter().zip(&new).all(|(old, new)| old.is_same(new) || is_meant(&new.name)),
             "change this file by hand"
@@ -49,9 +50,11 @@ fn indent_of(line: &str) -> Option<usize> {
 
 /// Returns the lines of a key and its value among those of a map.
 fn entry(lines: &[String], map: &Range<usize>, indent: usize, key: &str) -> Option<Range<usize>> {
+    // The file may have the option under its old name.
+    let is_named = |name: &str| name == key || current_name(name) == Some(key);
     let is_key = |at: &usize| {
         indent_of(&lines[*at]) == Some(indent)
-            && lines[*at].split_once(':').is_some_and(|(name, _)| main_name(name.trim()) == key)
+            && lines[*at].split_once(':').is_some_and(|(name, _)| is_named(name.trim()))
     };
     let first = map.clone().find(is_key)?;
     let is_inside =

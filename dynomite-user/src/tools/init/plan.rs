@@ -7,11 +7,12 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
+use dynomite_stored::options::{OldOption, current_name};
 use serde::{Deserialize, Serialize};
 
 use super::tokens;
 use crate::config;
-use crate::config::options::{GROUPS, OptionKind, main_name};
+use crate::config::options::{GROUPS, OptionKind};
 
 pub const FORMAT: u32 = 1;
 
@@ -185,18 +186,18 @@ impl Plan {
         let parts = setting.split_once('=').filter(|(name, value)| is_name(name) && !value.contains(['\n', '\r']));
         let (name, value) = parts.with_context(|| format!("--set {setting:?} is not OPTION=VALUE"))?;
         ensure!(!OWN_OPTIONS.contains(&name), "--set {name}: init chooses this option itself");
-        let name = main_name(name).to_owned();
-        self.options.retain(|known, _| main_name(known) != name);
-        self.options.insert(name.clone(), value.to_owned());
-        Ok(name)
+        if let Some(old) = OldOption::find(name) {
+            bail!("--set {name}: {}", old.warning());
+        }
+        self.options.insert(name.to_owned(), value.to_owned());
+        Ok(name.to_owned())
     }
 
-    /// Returns the option.
+    /// Returns the option. No plan has a dropped option, but the nodes' files may.
     pub fn unset(&mut self, name: &str) -> anyhow::Result<String> {
-        let (name, count) = (main_name(name), self.options.len());
-        self.options.retain(|known, _| main_name(known) != name);
+        let Some(name) = current_name(name) else { return Ok(name.to_owned()) };
         ensure!(
-            self.options.len() < count,
+            self.options.remove(name).is_some(),
             "--unset {}: no --set has given all nodes this option",
             name.escape_debug()
         );
@@ -423,7 +424,7 @@ impl Plan {
         }
         for (name, value) in &self.options {
             let is_listener = name.ends_with("listen") && value.starts_with("{host}:");
-            let (name, value) = (main_name(name), value.replace("{host}", if is_listener { listener } else { &host }));
+            let (name, value) = (name.as_str(), value.replace("{host}", if is_listener { listener } else { &host }));
             match lines.iter_mut().find(|(known, _)| *known == name) {
                 Some(line) => line.1 = value,
                 None => lines.push((name, value)),

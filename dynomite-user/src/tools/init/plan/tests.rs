@@ -71,3 +71,14 @@ fn wrong_hosts_are_refused() {
     let mut plan = planned("d/r1=a").unwrap();
     assert_eq!(plan.add(&["d/r2=a".into()]).unwrap_err().to_string(), "a is in d/r1 already");
 }
+
+#[test]
+fn an_old_option_can_be_unset_and_not_set() {
+    let mut plan = planned("d/r1=a").unwrap();
+    assert!(plan.set("hints_directory=/a").unwrap_err().to_string().contains("is now called \"state_directory\""));
+    assert!(plan.set("fill_bytes_per_second=5").unwrap_err().to_string().contains("no longer exists"));
+    plan.set("state_directory=/a").unwrap();
+    assert_eq!(plan.unset("hints_directory").unwrap(), "state_directory");
+    assert_eq!(plan.unset("fill_bytes_per_second").unwrap(), "fill_bytes_per_second");
+    assert!(plan.options.is_empty() && plan.unset("timeout").is_err());
+}

@@ -1,0 +1,34 @@
+//! Applies the table of old options (`dynomite_stored::options`) to a parsed pool, before today's table sees its keys.
+
+use dynomite_stored::options::{Change, OldOption, conflict};
+
+use super::parse::YamlNode;
+use super::problem::Problem;
+
+/// Renames and drops the old options of a pool, each with a warning. An option that has both its names is a problem.
+pub fn migrate(pool: &mut YamlNode, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
+    migrate_below(pool, "", problems, warnings);
+}
+
+/// `prefix` is empty, or the name of the map with a dot.
+fn migrate_below(node: &mut YamlNode, prefix: &str, problems: &mut Vec<Problem>, warnings: &mut Vec<Problem>) {
+    let YamlNode::Map(entries) = node else { return };
+    let keys: Vec<String> = entries.iter().map(|entry| entry.key.clone()).collect();
+    entries.retain_mut(|entry| {
+        let name = format!("{prefix}{}", entry.key);
+        // No release has accepted a key with a dot.
+        let Some(old) = OldOption::find(&name).filter(|_| !entry.key.contains('.')) else {
+            migrate_below(&mut entry.node, &format!("{name}."), problems, warnings);
+            return true;
+        };
+        if let Change::Renamed(new) = old.change {
+            new.strip_prefix(prefix).unwrap_or(new).clone_into(&mut entry.key);
+            if keys.contains(&entry.key) {
+                problems.push(Problem::at(entry.line, conflict(old.name, new)));
+                return false;
+            }
+        }
+        warnings.push(Problem::at(entry.line, old.warning()));
+        matches!(old.change, Change::Renamed(_))
+    });
+}
