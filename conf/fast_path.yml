@@ -18,8 +18,6 @@ dyn_o_mite:
     # descriptor and one more datastore connection. These clients use at most a quarter of the descriptors (ulimit -n)
     # and half of the datastore's connections (maxclients, memcached -c).
     flows_max: 1024
-    # Shared connections to the datastore bypass TCP, too.
-    # shortcut: true
     # The guard counts packets to the node's ports on these interfaces; `guard: enforce` also drops unwanted ones.
     # interface: [eth0]
     # guard: observe

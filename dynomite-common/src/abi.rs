@@ -9,7 +9,6 @@ pub mod program {
     pub const ADOPT: &str = "adopt";
     pub const ROUTE: &str = "route";
     pub const REPLY: &str = "reply";
-    pub const SHORTCUT: &str = "shortcut";
     pub const PAUSE_RECEIVE: &str = "pause_receive";
     pub const GUARD: &str = "guard";
     pub const GUARD_FRAGS: &str = "guard_frags";
@@ -27,8 +26,6 @@ pub mod map {
     pub const FLOWS: &str = "FLOWS";
     pub const CLIENTS: &str = "CLIENTS";
     pub const DATASTORES: &str = "DATASTORES";
-    pub const PAIRS: &str = "PAIRS";
-    pub const SHORTCUTS: &str = "SHORTCUTS";
     pub const COMMANDS: &str = "COMMANDS";
     pub const TALLIES: &str = "TALLIES";
     pub const ANSWERS: &str = "ANSWERS";
@@ -61,34 +58,23 @@ pub const fn mapped(ip4: u32) -> Ip {
     [0, 0, MAPPED, ip4]
 }
 
-/// The use of a local port of the daemon: the value of the ports map, zero for ports that are not ours.
+/// A local port of the daemon that belongs to a flow's datastore connection. The ports map has zero for all other ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Port {
-    /// The daemon's end of a flow's datastore connection.
-    Flow { slot: u32 },
-    /// The daemon's end of a shared connection that takes the shortcut.
-    Shortcut { pair: u32 },
+pub struct Port {
+    pub slot: u32,
 }
 
 impl Port {
-    const FLOW: u64 = 1 << 32;
-    const SHORTCUT: u64 = 2 << 32;
-    const INDEX: u64 = (1 << 32) - 1;
+    const USED: u64 = 1 << 32;
+    const SLOT: u64 = (1 << 32) - 1;
 
     pub const fn pack(self) -> u64 {
-        match self {
-            Port::Flow { slot } => Port::FLOW | slot as u64,
-            Port::Shortcut { pair } => Port::SHORTCUT | pair as u64,
-        }
+        Port::USED | self.slot as u64
     }
 
     #[inline(always)]
     pub const fn unpack(value: u64) -> Option<Port> {
-        match value & !Port::INDEX {
-            Port::FLOW => Some(Port::Flow { slot: (value & Port::INDEX) as u32 }),
-            Port::SHORTCUT => Some(Port::Shortcut { pair: (value & Port::INDEX) as u32 }),
-            _ => None,
-        }
+        if value & !Port::SLOT == Port::USED { Some(Port { slot: (value & Port::SLOT) as u32 }) } else { None }
     }
 }
 
@@ -241,10 +227,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_entry_encodes_its_use() {
-        for port in
-            [Port::Flow { slot: 0 }, Port::Flow { slot: 77 }, Port::Shortcut { pair: 0 }, Port::Shortcut { pair: 9 }]
-        {
+    fn a_port_entry_encodes_its_slot() {
+        for port in [Port { slot: 0 }, Port { slot: 77 }] {
             assert_eq!(Port::unpack(port.pack()), Some(port));
         }
         assert_eq!(Port::unpack(0), None);

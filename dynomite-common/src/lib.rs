@@ -12,7 +12,6 @@ pub mod guard;
 pub mod hot;
 pub mod limits;
 pub mod local;
-pub mod pair;
 pub mod peek;
 pub mod permit;
 pub mod reason;

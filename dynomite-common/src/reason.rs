@@ -64,14 +64,6 @@ reasons! {
     AdoptRefused = 37, "adopt_refused", "the kernel would not put a datastore's socket into the map";
     AdoptForeign = 38, "adopt_foreign", "a connection to the datastore that is not ours";
 
-    ShortToDatastore = 42, "short_to_datastore", "bytes of the daemon went straight to the datastore's socket";
-    ShortToDaemon = 43, "short_to_daemon", "bytes of the datastore went straight to the daemon's socket";
-    ShortClosed = 44, "short_closed", "a shared connection that takes no shortcut now";
-    ShortFull = 45, "short_full", "more bytes on a shortcut than may be unread: over TCP, until all is read";
-    ShortFallen = 46, "short_fallen", "a direction of a shortcut that has changed to TCP before";
-    ShortAway = 47, "short_away", "the other end of a shared connection is gone";
-    ShortNoPair = 48, "short_no_pair", "a socket without a pair: it is being released";
-
     LocalConnected = 52, "local_connected", "a local client's socket was put into its map";
     LocalRefused = 53, "local_refused", "a local client's socket is in another program's map, or the map is full";
     LocalBlocking = 54, "local_blocking", "a local client connected in blocking mode: its socket is left alone";

@@ -6,12 +6,11 @@ use aya_ebpf::macros::sock_ops;
 use aya_ebpf::programs::SockOpsContext;
 use aya_log_ebpf::warn;
 use dynomite_common::abi::Port;
-use dynomite_common::pair::End;
 use dynomite_common::reason::Reason;
 
 use crate::count::bump;
 use crate::load;
-use crate::maps::{CONFIG, DATASTORES, PAIRS, PORTS, SHORTCUTS, SLOTS};
+use crate::maps::{CONFIG, DATASTORES, PORTS, SLOTS};
 
 #[sock_ops]
 pub fn adopt(ctx: SockOpsContext) -> u32 {
@@ -31,37 +30,23 @@ fn catch(ctx: &SockOpsContext) -> Option<Reason> {
         return None;
     }
     let port = u32::from_be(ctx.remote_port()) & 0xffff;
-    let Some(port) = PORTS.get(port).and_then(|&port| Port::unpack(port)) else {
+    let Some(Port { slot: index }) = PORTS.get(port).and_then(|&port| Port::unpack(port)) else {
         return Some(Reason::AdoptForeign);
     };
     if load::remote_ip(ctx) != table.daemon_ip || !load::is_in_own_net(ctx) {
         return Some(Reason::AdoptForeign);
     }
-    match port {
-        Port::Flow { slot: index } => {
-            let slot = SLOTS.get(index)?;
-            // A slot takes one socket in its life: when that is gone, its port may belong to another socket.
-            if slot.adopted.datastore.get() != 0 {
-                return Some(Reason::AdoptForeign);
-            }
-            // SAFETY: the context is the kernel's own.
-            let taken = unsafe { DATASTORES.update(index, ctx.ops, BPF_NOEXIST.into()) };
-            slot.adopted.datastore.set(if taken.is_ok() { 1 } else { 2 });
-            if let Err(error) = taken {
-                warn!(ctx, "a connection of the datastore was not adopted: error {}", error);
-                return Some(Reason::AdoptRefused);
-            }
-            Some(Reason::Adopted)
-        }
-        Port::Shortcut { pair: index } => {
-            let pair = PAIRS.get(index)?;
-            if pair.adopted.datastore.get() != 0 {
-                return Some(Reason::AdoptForeign);
-            }
-            // SAFETY: the context is the kernel's own.
-            let taken = unsafe { SHORTCUTS.update(End::Datastore.place(index), ctx.ops, BPF_NOEXIST.into()) };
-            pair.adopted.datastore.set(if taken.is_ok() { 1 } else { 2 });
-            Some(if taken.is_ok() { Reason::Adopted } else { Reason::AdoptRefused })
-        }
+    let slot = SLOTS.get(index)?;
+    // A slot takes one socket in its life: when that is gone, its port may belong to another socket.
+    if slot.adopted.datastore.get() != 0 {
+        return Some(Reason::AdoptForeign);
     }
+    // SAFETY: the context is the kernel's own.
+    let taken = unsafe { DATASTORES.update(index, ctx.ops, BPF_NOEXIST.into()) };
+    slot.adopted.datastore.set(if taken.is_ok() { 1 } else { 2 });
+    if let Err(error) = taken {
+        warn!(ctx, "a connection of the datastore was not adopted: error {}", error);
+        return Some(Reason::AdoptRefused);
+    }
+    Some(Reason::Adopted)
 }

@@ -63,7 +63,8 @@ fn receiver(own: KernelSocket, other: &Sender) -> Receiver {
 #[inline(always)]
 fn send(ctx: &SkMsgContext, sender: &Sender, is_admitted: bool) -> bool {
     let is_redirected = is_admitted
-        && LOCAL_ENDS.redirect_msg(ctx, &mut sender.receiver.get(), BPF_F_INGRESS.into()) == i64::from(sk_action::SK_PASS);
+        && LOCAL_ENDS.redirect_msg(ctx, &mut sender.receiver.get(), BPF_F_INGRESS.into())
+            == i64::from(sk_action::SK_PASS);
     if is_redirected {
         sender.on_redirected(ctx.size().into());
     } else {

@@ -6,10 +6,10 @@ use core::ptr;
 
 use aya_ebpf::EbpfContext;
 use aya_ebpf::bindings::__sk_buff;
-use aya_ebpf::helpers::{bpf_ktime_get_ns, bpf_probe_read_kernel};
 use aya_ebpf::helpers::generated::{
     self, bpf_get_current_task_btf, bpf_get_socket_cookie, bpf_jiffies64, bpf_skb_load_bytes, bpf_task_pt_regs,
 };
+use aya_ebpf::helpers::{bpf_ktime_get_ns, bpf_probe_read_kernel};
 use aya_ebpf::programs::{SkBuffContext, SkMsgContext, SockOpsContext};
 use dynomite_common::abi::{Ip, mapped};
 use dynomite_common::limits::HEAD_BYTES;
@@ -149,7 +149,9 @@ impl KernelSocket {
             Some(address) if address > 7 => (address & !7) as *const u8,
             _ => return false,
         };
-        if constant(&MEMCG_TCPMEM_PRESSURE) != 0 && field::<u32>(cgroup, &MEMCG_TCPMEM_PRESSURE).is_some_and(|it| it != 0) {
+        if constant(&MEMCG_TCPMEM_PRESSURE) != 0
+            && field::<u32>(cgroup, &MEMCG_TCPMEM_PRESSURE).is_some_and(|it| it != 0)
+        {
             return true;
         }
         // SAFETY: a helper without arguments.

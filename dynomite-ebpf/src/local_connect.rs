@@ -36,7 +36,9 @@ pub fn local_connect(ctx: SockOpsContext) -> u32 {
 
 #[inline(always)]
 fn is_node_end(ctx: &SockOpsContext, config: &LocalConfig) -> bool {
-    u64::from(ctx.local_port()) == config.port.get() && config.listens_at(load::local_ip(ctx)) && load::is_in_own_net(ctx)
+    u64::from(ctx.local_port()) == config.port.get()
+        && config.listens_at(load::local_ip(ctx))
+        && load::is_in_own_net(ctx)
 }
 
 #[inline(always)]
@@ -85,7 +87,8 @@ fn on_send(ctx: &SockOpsContext, config: &LocalConfig) -> Option<()> {
     }
     // Removal discards local replies. Without a flow or a shortcut there will be no more of them.
     let cookie = socket.cookie()?;
-    if FLOWS.get_ptr(&cookie).is_some() || CLIENT_PAIR_ENDS.get_ptr(&cookie).is_some() || socket.queue() != Queue::Empty {
+    if FLOWS.get_ptr(&cookie).is_some() || CLIENT_PAIR_ENDS.get_ptr(&cookie).is_some() || socket.queue() != Queue::Empty
+    {
         return None;
     }
     // SAFETY: a map, and a key of its type. aya has no method for this.

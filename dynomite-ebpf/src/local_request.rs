@@ -18,7 +18,8 @@ use crate::client_shortcut;
 use crate::count::{self, bump};
 use crate::load::{self, KernelSocket};
 use crate::maps::{
-    CONFIG, DATASTORES, HOT_COUNTERS, HOT_ENTRIES, HOT_SAMPLES, HOT_SCRATCH, HotScratch, LOCAL_CONFIG, LOCAL_ENDS, SCRATCH,
+    CONFIG, DATASTORES, HOT_COUNTERS, HOT_ENTRIES, HOT_SAMPLES, HOT_SCRATCH, HotScratch, LOCAL_CONFIG, LOCAL_ENDS,
+    SCRATCH,
 };
 use crate::route::{classify, flow};
 
@@ -146,7 +147,8 @@ fn answer_hot(ctx: &SkMsgContext, slot: &Slot, hot: &HotScratch, len: u32) -> Op
     let is_done = load::first_piece_len(ctx) == len && {
         fill(ctx, &hot.reply);
         ctx.pop_data(len, request_len, 0).is_ok()
-            && LOCAL_ENDS.redirect_msg(ctx, &mut slot.local.cookie.get(), BPF_F_INGRESS.into()) == i64::from(sk_action::SK_PASS)
+            && LOCAL_ENDS.redirect_msg(ctx, &mut slot.local.cookie.get(), BPF_F_INGRESS.into())
+                == i64::from(sk_action::SK_PASS)
     };
     if !is_done {
         return Some(Reason::LocalFailed);

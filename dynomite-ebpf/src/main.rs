@@ -1,5 +1,5 @@
 //! The kernel half of the fast path: one object, a file per hook. The programs that a request passes, in this order: `adopt` (once per
-//! datastore connection), `route`, the datastore, `reply`. `shortcut` and `guard` are independent; `pause_receive` runs at adoption and release.
+//! datastore connection), `route`, the datastore, `reply`. `guard` is independent; `pause_receive` runs at adoption and release.
 //! A client on this kernel meets `local_connect` once, and `local_request` before `route`.
 #![no_std]
 #![no_main]
@@ -9,16 +9,15 @@ mod adopt;
 mod client_shortcut;
 mod count;
 mod guard;
-mod pause_receive;
 mod load;
 mod local_connect;
 mod local_queue;
 mod local_request;
 mod maps;
+mod notify;
+mod pause_receive;
 mod reply;
 mod route;
-mod shortcut;
-mod notify;
 
 /// The kernel asks for it: helpers that read kernel memory are for GPL programs.
 #[unsafe(link_section = "license")]

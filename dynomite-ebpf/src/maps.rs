@@ -3,16 +3,15 @@
 use aya_ebpf::bindings::{BPF_F_MMAPABLE, BPF_F_NO_PREALLOC};
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, PerCpuHashMap, RingBuf, SockHash, SockMap};
-use dynomite_common::abi::{CommandRow, ProgramConfig, Ip, Name};
+use dynomite_common::abi::{CommandRow, Ip, Name, ProgramConfig};
 use dynomite_common::client_pair::ClientPair;
 use dynomite_common::flow::{Count, Slot};
 use dynomite_common::guard::{Cell, Rules, Ruling};
 use dynomite_common::hot::{self, Entry, Sample};
 use dynomite_common::limits::{
-    CELLS_MAX, COMMANDS_MAX, EVENTS_BYTES, FLOWS_DEFAULT, HEAD_BYTES, MEMBERS_MAX, SHORTCUTS_MAX, SOURCES_MAX,
+    CELLS_MAX, COMMANDS_MAX, EVENTS_BYTES, FLOWS_DEFAULT, HEAD_BYTES, MEMBERS_MAX, SOURCES_MAX,
 };
 use dynomite_common::local::LocalConfig;
-use dynomite_common::pair::Pair;
 use dynomite_common::peek::PeekState;
 use dynomite_common::reason::{Answers, Reason, Tally};
 use dynomite_common::token::KeyBounds;
@@ -27,8 +26,8 @@ pub static SLOTS: Array<Slot> = Array::with_max_entries(FLOWS_DEFAULT, BPF_F_MMA
 #[map]
 pub static CONFIG: Array<ProgramConfig> = Array::with_max_entries(1, BPF_F_MMAPABLE);
 
-/// A `Port` by local port of the daemon. Written by the daemon before it dials, through memory; read by `adopt`,
-/// `reply` and `shortcut`, for which that port is the remote one.
+/// A `Port` by local port of the daemon. Written by the daemon before it dials, through memory; read by `adopt`
+/// and `reply`, for which that port is the remote one.
 #[map]
 pub static PORTS: Array<u64> = Array::with_max_entries(1 << 16, BPF_F_MMAPABLE);
 
@@ -45,15 +44,6 @@ pub static CLIENTS: SockMap = SockMap::with_max_entries(FLOWS_DEFAULT, 0);
 /// daemon; `route` redirects to it.
 #[map]
 pub static DATASTORES: SockMap = SockMap::with_max_entries(FLOWS_DEFAULT, 0);
-
-/// Shared datastore connections. Each field has one writer (`dynomite_common::pair`); the daemon maps it into memory.
-#[map]
-pub static PAIRS: Array<Pair> = Array::with_max_entries(SHORTCUTS_MAX, BPF_F_MMAPABLE);
-
-/// Both ends of these, at `End::place`; `shortcut` is attached here. The daemon's end is written by the daemon, the
-/// datastore's by `adopt`; both are deleted by the daemon.
-#[map]
-pub static SHORTCUTS: SockMap = SockMap::with_max_entries(2 * SHORTCUTS_MAX, 0);
 
 /// Eligible commands. Written by the daemon while the configuration's generation is odd; read by `route`.
 #[map]

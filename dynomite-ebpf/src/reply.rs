@@ -35,10 +35,8 @@ pub fn reply(ctx: SkMsgContext) -> u32 {
 fn flow(ctx: &SkMsgContext) -> Option<(u32, &'static Slot)> {
     // SAFETY: the context is the kernel's own.
     let port = u32::from_be(unsafe { (*ctx.msg).remote_port }) & 0xffff;
-    match Port::unpack(*PORTS.get(port)?)? {
-        Port::Flow { slot } => Some((slot, SLOTS.get(slot)?)),
-        Port::Shortcut { .. } => None,
-    }
+    let Port { slot } = Port::unpack(*PORTS.get(port)?)?;
+    Some((slot, SLOTS.get(slot)?))
 }
 
 #[inline(always)]

@@ -26,7 +26,6 @@ mod overload;
 mod places;
 mod proxies;
 mod report;
-mod shortcut;
 mod suite;
 mod tools;
 mod turns;
@@ -160,8 +159,6 @@ enum Benchmark {
     Local,
     /// The local route with redis-benchmark and, if it is on PATH, memtier_benchmark
     Tools,
-    /// Connections to the datastore with and without the shortcut past TCP
-    Shortcut,
     /// Clients and links between nodes with TLS and without
     Tls,
     /// Reads of hot keys with and without the node's memory
@@ -210,7 +207,6 @@ fn main() -> Result<()> {
         Benchmark::Django => django::run(&args),
         Benchmark::Local => local::run(&args),
         Benchmark::Tools => tools::run(&args),
-        Benchmark::Shortcut => shortcut::run(&args),
         Benchmark::Tls => encryption::run(&args),
         Benchmark::HotKeys => hot_keys::run(&args),
         Benchmark::Growth => growth::run(&args),

@@ -83,7 +83,7 @@ fn scrape_with_kernel() -> Option<String> {
     let lan = Lan::new(2)?;
     let (host, netns) = lan.machines()[0].clone();
     let datastore = Datastore::start_at(Kind::Redis, &[], host, Some(netns))?;
-    let kernel = "kernel: {mode: auto, shortcut: true, local_clients: auto, interface: [eth0]}";
+    let kernel = "kernel: {mode: auto, local_clients: auto, interface: [eth0]}";
     let node = Node::start(NodeOptions { host, ..NodeOptions::before(&datastore) }.line(kernel).line(CURRENT_NAMES));
     if node.stat("route_on") == 0 {
         skip("the fast path is not available");

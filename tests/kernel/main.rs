@@ -24,7 +24,6 @@ mod request_patterns;
 mod rig;
 mod room;
 mod share;
-mod shortcut;
 mod stalled;
 mod starts;
 mod stateful;

@@ -13,9 +13,7 @@ fn check() {
         local_clients: false,
     };
     let path = FastPath::start(&settings).unwrap_or_else(|error| panic!("{error}"));
-    let trials =
-        [selftest::run(&path, selftest::Coverage::Full), selftest::run_shortcut(&path, selftest::Coverage::Full)]
-            .concat();
+    let trials = selftest::run(&path, selftest::Coverage::Full);
     let faults: Vec<_> = trials.iter().filter_map(|trial| Some((trial.name, trial.fault.as_ref()?))).collect();
     println!("{:?}", path.walked());
     for trial in &trials {

@@ -106,10 +106,12 @@ fn a_failed_self_test_is_repeated() {
     };
     let Some(datastore) = Datastore::start_at(Kind::Redis, &[], Host::fresh(), Some(netns.clone())) else { return };
     allow_ports("40000 40000");
-    let node = Node::start_unchecked(NodeOptions::before(&datastore).line("kernel: {shortcut: true}"));
-    until("it says why", || node.log().matches("net.ipv4.ip_local_port_range must have room").count() == 2);
+    // With the local route, the self-test runs before the node's own connections take the port.
+    let node = Node::start_unchecked(NodeOptions::before(&datastore).line("kernel: {local_clients: auto}"));
+    let says_why = |line: &str| line.contains("fast path: off") && line.contains("ip_local_port_range must have room");
+    until("it says why", || node.log().lines().any(says_why));
     allow_ports("32768 60999");
     until("it serves", || node.serves());
     node.get("/kernel/on");
-    until("both are on", || count(&node, "route_on") + count(&node, "shortcut_on") == 2);
+    until("the fast path is on", || count(&node, "route_on") == 1);
 }

@@ -45,28 +45,3 @@ fn a_fast_path_that_was_given_up_comes_back_by_itself() {
     });
     adopted(&node);
 }
-
-/// At TCP's memory limit a write of the datastore fails on the shortcut, and the datastore closes the connection; over
-/// TCP the write would have waited.
-#[test]
-fn a_shortcut_on_which_connections_break_is_given_up() {
-    let _alone = crate::alone();
-    if crate::cgroup().is_none() {
-        return;
-    }
-    let fake = Fake::start(|words| match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["GET", "broken"] => Answer::HangUp(Vec::new()),
-        ["GET", ..] => Answer::Reply(b"$-1\r\n".to_vec()),
-        _ => unknown(),
-    });
-    let node = before(&fake, "mode: required, flows_max: 0, shortcut: true");
-    let mut client = node.client();
-    until("the shortcut is given up", || {
-        if client.ask("GET k") == Value::Null && count(&node, "shortcuts_now") > 0 {
-            assert!(matches!(client.ask("GET broken"), Value::Error(_)));
-        }
-        count(&node, "shortcut_on") == 0
-    });
-    assert!(count(&node, "shortcuts_tripped") >= 3);
-    until("it is on again", || count(&node, "shortcut_on") == 1);
-}

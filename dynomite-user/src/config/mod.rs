@@ -220,7 +220,6 @@ pub struct KernelOptions {
     pub guard_syn_rate: u32,
     pub flows_max: usize,
     pub busy_clients_max: usize,
-    pub shortcut: bool,
     pub local_clients: LocalClients,
     pub cgroup: Option<PathBuf>,
 }

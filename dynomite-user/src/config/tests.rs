@@ -74,7 +74,7 @@ fn keys_go_where_they_belong() {
          dyn_seed_provider: florida_provider\nread_failover: datacenters\nworkers: 3\nclient_outstanding_max: 9\n\
          dyn_seeds:\n- 127.0.0.2:8101:r2:dc1:9\n- 127.0.0.3:8101:r1:dc2:7 third:8101\n\
          kernel:\n  mode: required\n  interface: [eth0, eth1]\n  xdp: generic\n  guard: enforce\n  \
-         guard_syn_rate: 5\n  flows_max: 0\n  busy_clients_max: 9\n  shortcut: true\n  local_clients: auto\n  cgroup: /c",
+         guard_syn_rate: 5\n  flows_max: 0\n  busy_clients_max: 9\n  local_clients: auto\n  cgroup: /c",
     );
     assert_eq!((config.datacenter.as_str(), config.rack.as_str()), ("dc1", "r1"));
     assert_eq!(
@@ -106,7 +106,6 @@ fn keys_go_where_they_belong() {
         guard_syn_rate: 5,
         flows_max: 0,
         busy_clients_max: 9,
-        shortcut: true,
         local_clients: LocalClients::Auto,
         cgroup: Some("/c".into()),
     };

@@ -67,7 +67,7 @@ impl GuardMonitor {
         mut links: Vec<OwnedFd>,
     ) -> Option<Arc<GuardMonitor>> {
         let kernel = &config.kernel;
-        // `mode: off` only disables the fast path and the shortcut.
+        // `mode: off` only disables the fast path.
         if kernel.xdp == Xdp::Off || kernel.interfaces.is_empty() {
             return None;
         }

@@ -16,9 +16,9 @@ use crate::net::stream::Stream;
 
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
-/// Returns true if a unix socket may replace this address. TLS and the shortcut need TCP, and memcached never listens at both.
+/// Returns true if a unix socket may replace this address. TLS needs TCP, and memcached never listens at both.
 pub fn is_wanted(config: &Config, address: SocketAddr) -> bool {
-    let needs_tcp = config.has_datastore_tls() || config.kernel.shortcut || config.protocol != Protocol::Resp;
+    let needs_tcp = config.has_datastore_tls() || config.protocol != Protocol::Resp;
     config.prefer_unix_socket && address.ip().is_loopback() && !needs_tcp
 }
 

@@ -235,7 +235,6 @@ impl Worker {
             PollToken::Waker => {
                 self.handle_control_messages();
                 self.take_kernel_events();
-                self.io.refresh_shortcuts();
                 self.refresh_client_shortcuts();
             }
             PollToken::Listener(index) => self.accept(index),

@@ -2,13 +2,10 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::os::fd::AsFd;
-use std::sync::Arc;
 
-use dynomite_base::{Address, Moment, epoch_micros};
+use dynomite_base::epoch_micros;
 use dynomite_cluster::PeerRegistry;
-use dynomite_fastpath::{FastPath, Shortcut};
-use dynomite_proxy::connection::transport::{self, Dial, Interest, PollToken, Readiness, Socket, Transport};
+use dynomite_proxy::connection::transport::{Dial, Interest, PollToken, Readiness, Socket, Transport};
 use dynomite_tls::reason;
 use mio::event::Event;
 use mio::{Registry, Token};
@@ -25,23 +22,12 @@ impl Transport for EventLoop {
     type Registry = Registry;
     type Stream = Stream;
     type Directory = PeerRegistry;
-    type Kernel = Arc<FastPath>;
-    type Shortcut = Shortcut;
     type Adoption = ClientAdoption;
 
-    fn dial(
-        registry: &Registry,
-        dial: &Dial<'_>,
-        kernel: Option<&Arc<FastPath>>,
-    ) -> io::Result<(Stream, Option<Shortcut>)> {
-        let (mut stream, shortcut) = if let (Some(kernel), Address::Tcp(address)) = (kernel, dial.address)
-            && let Ok((socket, shortcut)) = Shortcut::announce(kernel, *address)
-        {
-            (Stream::dial_from(socket, *address, dial.user_timeout)?, Some(shortcut))
-        } else if let Some(Ok(stream)) = dial.unix_socket.map(Stream::dial_process) {
-            (stream, None)
-        } else {
-            (Stream::dial(dial.address, dial.user_timeout)?, None)
+    fn dial(registry: &Registry, dial: &Dial<'_>) -> io::Result<Stream> {
+        let mut stream = match dial.unix_socket.map(Stream::dial_process) {
+            Some(Ok(stream)) => stream,
+            _ => Stream::dial(dial.address, dial.user_timeout)?,
         };
         if let Some(tls) = dial.tls {
             stream = stream.connect_tls(tls.connect().map_err(|error| io::Error::other(reason(&error)))?);
@@ -50,7 +36,7 @@ impl Transport for EventLoop {
             stream = stream.connect_c_encryption(settings.clone())?;
         }
         registry.register(&mut stream, mio_token(dial.token), READ_WRITE)?;
-        Ok((stream, shortcut))
+        Ok(stream)
     }
 
     fn watch(registry: &Registry, stream: &mut Stream, token: PollToken, interest: Interest) -> io::Result<()> {
@@ -179,51 +165,5 @@ impl Socket for Stream {
 
     fn flush_encrypted(&mut self) -> io::Result<bool> {
         Stream::flush_encrypted(self)
-    }
-}
-
-impl transport::ShortcutPath<EventLoop> for Shortcut {
-    fn join(&mut self, stream: &Stream) {
-        Shortcut::join(self, stream.as_fd());
-    }
-
-    fn settle(&mut self, has_large: bool) {
-        Shortcut::settle(self, has_large);
-    }
-
-    fn turn(&mut self) {
-        Shortcut::turn(self);
-    }
-
-    fn is_turning(&self) -> bool {
-        Shortcut::is_turning(self)
-    }
-
-    fn refresh(&mut self) {
-        Shortcut::refresh(self);
-    }
-
-    fn allowance(&self, unanswered: u64) -> usize {
-        Shortcut::allowance(self, unanswered)
-    }
-
-    fn on_read(&mut self, bytes: usize) -> bool {
-        Shortcut::on_read(self, bytes)
-    }
-
-    fn on_answered(&mut self, bytes: u64) {
-        Shortcut::on_answered(self, bytes);
-    }
-
-    fn is_used(&self) -> bool {
-        Shortcut::is_used(self)
-    }
-
-    fn distrust(&self, now: Moment) {
-        Shortcut::distrust(self, now);
-    }
-
-    fn distrust_closed(kernel: &Arc<FastPath>, now: Moment) {
-        kernel.distrust_shortcut(now);
     }
 }

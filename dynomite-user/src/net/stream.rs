@@ -1,7 +1,7 @@
 //! A stream socket, TCP or unix, with TLS or without, and its address.
 
 use std::io::{self, Read, Write};
-use std::net::{IpAddr, Shutdown, SocketAddr};
+use std::net::{IpAddr, Shutdown};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use mio::event::Source;
 use mio::{Interest, Registry, Token};
 use nix::sys::socket::{getsockopt, sockopt};
 use rustls::{ClientConnection, ServerConfig};
-use socket2::{SockRef, Socket, TcpKeepalive};
+use socket2::{SockRef, TcpKeepalive};
 
 use super::c_encryption::EncryptedStream;
 use super::tls::TlsStream;
@@ -149,17 +149,6 @@ impl Stream {
             true => Ok(Stream::Unix(stream)),
             false => Err(io::Error::other("it belongs to another process, or to one in another PID namespace")),
         }
-    }
-
-    /// Like `dial`, with a socket that is already bound.
-    pub fn dial_from(socket: Socket, address: SocketAddr, user_timeout: Option<Duration>) -> io::Result<Stream> {
-        match socket.connect(&address.into()) {
-            Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => return Err(error),
-            _ => {}
-        }
-        let stream = Stream::Tcp(mio::net::TcpStream::from_std(socket.into()));
-        stream.tune(user_timeout)?;
-        Ok(stream)
     }
 
     /// Sets TCP_NODELAY and keep-alive. `user_timeout`: the kernel ends the connection when data is not acknowledged for so long, or the

@@ -1,4 +1,4 @@
-//! The error of adopting a client or opening a shortcut.
+//! The error of adopting a client or opening a client shortcut.
 
 use std::{fmt, io};
 

@@ -35,9 +35,6 @@ counts! {
     flows_torn torn "connections reset because bytes came in the wrong moment of an adoption or release";
     flows_spoiled spoiled "connections reset because a reply stopped in the middle, or was not the one asked for";
     relays relayed "replies that the daemon wrote on because they were long or not understood";
-    shortcuts_joined shortcut_joined "shared datastore connections whose end was taken in for the shortcut";
-    shortcuts_refused shortcut_refused "shared datastore connections that could not be taken in";
-    shortcuts_tripped shortcut_tripped "shared datastore connections on the shortcut that stood still, or that a running datastore closed";
     client_shortcuts_full client_shortcut_full "local clients that left the shortcut for a while because their socket took no more replies";
     crowds crowded "times that the daemon took over from the kernel because many clients waited at the same time";
     watchdog_trips tripped "flows that did not move for too long";

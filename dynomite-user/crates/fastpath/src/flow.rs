@@ -170,7 +170,7 @@ impl Flow {
             return Err(AdoptError::Descriptors);
         }
         // Set before the first packet: the adopt program looks for it when the datastore's end is established.
-        path.loaded.ports[usize::from(port)].set(Port::Flow { slot }.pack());
+        path.loaded.ports[usize::from(port)].set(Port { slot }.pack());
         let undo = |error| {
             path.loaded.ports[usize::from(port)].set(0);
             AdoptError::Dial(error)

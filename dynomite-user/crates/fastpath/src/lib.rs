@@ -5,7 +5,7 @@
 //! In reading order: `settings`, `load` (object → kernel), `handle` (a worker's part), `adoption` (one client's phases),
 //! `adoption_policy` and `busy` (which clients are adopted, and when the kernel is the faster way),
 //! `flow` (the system calls for it), `turn` (what the daemon may do with passed data), `relay` (long replies), `local`,
-//! `client_shortcut` and `hot` (clients on this kernel), `trust` (which parts are disabled, and for how long), `events`,
+//! `client_shortcut` and `hot` (clients on this kernel), `trust` (when routing is disabled, and for how long), `events`,
 //! `program_log`, `slots`, `descriptors`, `btf`, `sys`; and, independent of these, `guard`.
 
 #![expect(clippy::disallowed_methods, reason = "shell: it asks the clock")]
@@ -32,7 +32,6 @@ pub mod program_log;
 mod relay;
 pub mod selftest;
 mod settings;
-mod shortcut;
 mod slots;
 mod sys;
 mod trust;
@@ -42,7 +41,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::BorrowedFd;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -51,8 +50,7 @@ use dynomite_base::{Moment, lock};
 use dynomite_common::abi::{Name, Table};
 use dynomite_common::event::Event;
 use dynomite_common::flow::Armed;
-pub use dynomite_common::limits::SHORTCUT_FRAME_BYTES_MAX;
-use dynomite_common::limits::{RANGES_MAX, SHORTCUTS_MAX};
+use dynomite_common::limits::RANGES_MAX;
 use dynomite_common::reason::{Answers, Reason, Tally};
 use mio::Waker;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -71,7 +69,6 @@ use load::{Constants, LoadedPrograms};
 pub use local::{ClientEnd, LocalSettings};
 use program_log::ProgramLog;
 pub use settings::{DatastoreProtocol, FastPathSettings, KernelRouting, OwnedKeys};
-pub use shortcut::Shortcut;
 use slots::Slots;
 pub use sys::PausedReceive;
 pub use sys::allocator;
@@ -95,7 +92,6 @@ impl DatastoreTarget {
 /// A slot that was removed from all maps but may still be used by a running program.
 enum RetiredSlot {
     Flow(u32),
-    Pair(u32),
     ClientPair(u32),
 }
 
@@ -106,8 +102,6 @@ pub struct FastPath {
     descriptors: DescriptorLimit,
     slots: Mutex<Slots>,
     flows_max: AtomicU32,
-    pairs: Mutex<Slots>,
-    shortcut_on: AtomicBool,
     /// Clients of all workers that wait at the same time, on average, in thousandths.
     waiting: AtomicI64,
     /// The last time at which the datastore answered on any flow.
@@ -116,10 +110,6 @@ pub struct FastPath {
     serves_until: AtomicU64,
     /// Faults: flows that stalled while others made progress.
     route_trust: Mutex<Trust>,
-    /// Faults: connections on it that stalled, sent invalid data or had no memory.
-    shortcut_trust: Mutex<Trust>,
-    /// The shortcut was on before, so new connections are prepared for it.
-    shortcut_used: AtomicBool,
     used: Sender<RetiredSlot>,
     counts: KernelCounts,
     mailboxes: Mutex<Vec<Arc<PendingSlots>>>,
@@ -130,8 +120,7 @@ pub struct FastPath {
 }
 
 impl FastPath {
-    /// Loads and attaches the programs. Nothing is routed before `publish`, and the shortcut is not used before
-    /// `switch_shortcut`.
+    /// Loads and attaches the programs. Nothing is routed before `publish`.
     pub fn start(settings: &FastPathSettings) -> Result<Arc<FastPath>, LoadError> {
         let aim = DatastoreTarget::at(settings.datastore, settings.language).map_err(LoadError::NotMapped)?;
         let slots = settings.flows_max + slots::SPARE;
@@ -146,14 +135,10 @@ impl FastPath {
             descriptors: DescriptorLimit::of_this_process(),
             slots: Mutex::new(Slots::new(slots)),
             flows_max: AtomicU32::new(settings.flows_max),
-            pairs: Mutex::new(Slots::new(SHORTCUTS_MAX)),
-            shortcut_on: AtomicBool::new(false),
             waiting: AtomicI64::new(0),
             answered_at: AtomicU64::new(0),
             serves_until: AtomicU64::new(0),
             route_trust: Mutex::default(),
-            shortcut_trust: Mutex::default(),
-            shortcut_used: AtomicBool::new(false),
             used,
             counts: KernelCounts::default(),
             mailboxes: Mutex::default(),
@@ -268,36 +253,30 @@ impl FastPath {
         lock(&self.route_trust).is_given_up()
     }
 
-    /// Returns true if a disabled part may be tested again now.
+    /// Returns true if routing is disabled, and may be tested again now.
     pub fn is_due(&self, now: Moment) -> bool {
-        lock(&self.route_trust).is_due(now) || lock(&self.shortcut_trust).is_due(now)
+        lock(&self.route_trust).is_due(now)
     }
 
-    /// Stores the results of a new self-test of disabled parts: the fast path and the shortcut.
-    pub fn tested(&self, are_sound: [bool; 2], now: Moment) {
-        for (trust, is_sound) in [&self.route_trust, &self.shortcut_trust].into_iter().zip(are_sound) {
-            let mut trust = lock(trust);
-            if trust.is_due(now) {
-                trust.tested(is_sound, now);
-            }
+    /// Stores the result of a new self-test.
+    pub fn tested(&self, is_sound: bool, now: Moment) {
+        let mut trust = lock(&self.route_trust);
+        if trust.is_due(now) {
+            trust.tested(is_sound, now);
         }
     }
 
-    /// These parts, the fast path and the shortcut, did not pass their self-test: they are tested again after a while, or now.
-    pub fn repeat_tests(&self, parts: [bool; 2], is_urgent: bool, now: Moment) {
-        for (trust, _) in [&self.route_trust, &self.shortcut_trust].into_iter().zip(parts).filter(|(_, failed)| *failed)
-        {
-            match is_urgent {
-                true => lock(trust).retry_now(now),
-                false => lock(trust).tested(false, now),
-            }
+    /// The self-test has failed: it is repeated after a while, or now.
+    pub fn repeat_test(&self, is_urgent: bool, now: Moment) {
+        match is_urgent {
+            true => lock(&self.route_trust).retry_now(now),
+            false => lock(&self.route_trust).tested(false, now),
         }
     }
 
     /// The operator enables it regardless of earlier faults.
     pub fn reset_trust(&self) {
         lock(&self.route_trust).reset();
-        lock(&self.shortcut_trust).reset();
     }
 
     /// Returns true if the kernel may route requests now.
@@ -390,7 +369,6 @@ impl FastPath {
         self.loaded.forget_tallies();
         self.counts.forget();
         self.reset_trust();
-        self.shortcut_used.store(false, Ordering::Relaxed);
     }
 
     /// Returns a socket for a datastore connection, bound in advance so that its port is known, and the datastore's
@@ -423,7 +401,6 @@ impl FastPath {
     fn retire(&self, used: RetiredSlot) {
         match used {
             RetiredSlot::Flow(slot) => lock(&self.slots).retire(slot),
-            RetiredSlot::Pair(pair) => lock(&self.pairs).retire(pair),
             RetiredSlot::ClientPair(pair) => lock(&local_route(self).pair_slots).retire(pair),
         }
         // The receiver lives as long as `self`.
@@ -442,10 +419,6 @@ impl FastPath {
                     }
                     slot.reset(0);
                     lock(&self.slots).recycle(number);
-                }
-                RetiredSlot::Pair(pair) => {
-                    self.loaded.pairs[pair as usize].reset();
-                    lock(&self.pairs).recycle(pair);
                 }
                 RetiredSlot::ClientPair(number) => {
                     let local = local_route(self);

@@ -17,8 +17,7 @@ use aya::{Ebpf, EbpfLoader, VerifierLogLevel};
 use dynomite_base::lock;
 use dynomite_common::abi::{CommandRow, Name, ProgramConfig, map, program};
 use dynomite_common::flow::{Count, Slot};
-use dynomite_common::limits::{COMMANDS_MAX, HEAD_BYTES, SHORTCUTS_MAX};
-use dynomite_common::pair::Pair;
+use dynomite_common::limits::{COMMANDS_MAX, HEAD_BYTES};
 use dynomite_common::peek;
 use dynomite_common::reason::{Answers, Reason, Tally};
 use dynomite_common::token::KeyBounds;
@@ -90,9 +89,6 @@ pub struct LoadedPrograms {
     pub words: Mutex<Option<ProgramLog>>,
     pub slots: Mapping<Slot>,
     pub ports: Mapping<Count>,
-    pub pairs: Mapping<Pair>,
-    /// Why the kernel rejects the shortcut program. Taken by the first caller that reports it.
-    pub shortcut: Mutex<Result<(), LoadError>>,
     pub(super) local: Option<LocalRoute>,
     /// Why the kernel rejects the local route. Taken by the first caller that reports it.
     pub local_error: Mutex<Option<LoadError>>,
@@ -113,7 +109,6 @@ pub struct Maps {
     pub flows: HashMap<MapData, u64, u32>,
     pub clients: SockMap<MapData>,
     pub datastores: SockMap<MapData>,
-    pub shortcuts: SockMap<MapData>,
     pub commands: HashMap<MapData, Name, CommandRow>,
     pub tallies: PerCpuArray<MapData, Tally>,
     pub answers: PerCpuArray<MapData, Answers>,
@@ -168,15 +163,12 @@ impl LoadedPrograms {
         let pause_receive = pause_receive.fd().map_err(|error| not_attached(program::PAUSE_RECEIVE, &error))?;
         let pause_receive = pause_receive.as_fd().try_clone_to_owned().map_err(LoadError::NotMapped)?;
 
-        let shortcut: &mut SkMsg = get(&mut object, program::SHORTCUT)?;
-        let shortcut = shortcut.load().map_err(|error| refused(program::SHORTCUT, &error));
-
         let (local, local_error) = match local.map(|cgroup| LocalRoute::load(&mut object, cgroup)).transpose() {
             Ok(local) => (local, Mutex::new(None)),
             Err(error) => (None, Mutex::new(Some(error))),
         };
 
-        let walked = [program::ADOPT, program::ROUTE, program::REPLY, program::SHORTCUT, program::PAUSE_RECEIVE]
+        let walked = [program::ADOPT, program::ROUTE, program::REPLY, program::PAUSE_RECEIVE]
             .into_iter()
             .chain(local.as_ref().map(|_| program::LOCAL_REQUEST))
             .map(|name| (name, walked(&object, name)))
@@ -185,7 +177,6 @@ impl LoadedPrograms {
             flows: take(&mut object, map::FLOWS)?,
             clients: take(&mut object, map::CLIENTS)?,
             datastores: take(&mut object, map::DATASTORES)?,
-            shortcuts: take(&mut object, map::SHORTCUTS)?,
             commands: take(&mut object, map::COMMANDS)?,
             tallies: take(&mut object, map::TALLIES)?,
             answers: take(&mut object, map::ANSWERS)?,
@@ -194,7 +185,6 @@ impl LoadedPrograms {
         };
         let slots = shared(&mut object, map::SLOTS, flows_max as usize)?;
         let ports = shared(&mut object, map::PORTS, 1 << 16)?;
-        let pairs = shared(&mut object, map::PAIRS, SHORTCUTS_MAX as usize)?;
         let config: Mapping<ProgramConfig> = shared(&mut object, map::CONFIG, 1)?;
         config[0].generation.set(1);
 
@@ -202,21 +192,14 @@ impl LoadedPrograms {
         route.attach(maps.clients.fd()).map_err(|error| not_attached(program::ROUTE, &error))?;
         let reply: &mut SkMsg = get(&mut object, program::REPLY)?;
         reply.attach(maps.datastores.fd()).map_err(|error| not_attached(program::REPLY, &error))?;
-        let shortcut = shortcut.and_then(|()| {
-            let shortcut: &mut SkMsg = get(&mut object, program::SHORTCUT)?;
-            shortcut.attach(maps.shortcuts.fd()).map_err(|error| not_attached(program::SHORTCUT, &error))?;
-            Ok(())
-        });
         let words = Mutex::new(ProgramLog::of(&mut object));
-        let (shortcut, maps) = (Mutex::new(shortcut), Mutex::new(maps));
+        let maps = Mutex::new(maps);
         let (attached, object) = (Mutex::new(None), Mutex::new(object));
         Ok(LoadedPrograms {
             walked,
             words,
             slots,
             ports,
-            pairs,
-            shortcut,
             local,
             local_error,
             config,

@@ -115,7 +115,7 @@ impl fmt::Display for Off {
                 write!(f, "the datastore's sockets are not seen in cgroup {}", cgroup.display())
             }
             Off::Unwanted(what) => write!(f, "{what}"),
-            Off::GivenUp => write!(f, "given up for a while: connections on it stood still or were closed"),
+            Off::GivenUp => write!(f, "given up for a while: connections on it stood still"),
             Off::Switched => write!(f, "switched off at the stats port"),
             Off::Unproven => write!(f, "the self-test is under way"),
             Off::Configuration(why) => write!(f, "{why}"),
@@ -128,7 +128,6 @@ pub struct Proven {
     pub path: Arc<FastPath>,
     pub datastore: SocketAddr,
     pub route: Result<Vec<Trial>, Off>,
-    pub shortcut: Result<Vec<Trial>, Off>,
     /// Requests of local clients skip TCP.
     pub local_requests: Result<Vec<Trial>, Off>,
     /// Their replies do, too.
@@ -161,16 +160,14 @@ pub fn can_load() -> Result<(), Off> {
     }
 }
 
-pub const ROUTE: &str = "route";
-pub const SHORTCUT: &str = "shortcut";
+/// Returns the tests of the route, or why it is not available.
+pub fn route(proven: &Result<Proven, Off>) -> Result<&Vec<Trial>, &Off> {
+    proven.as_ref().and_then(|proven| proven.route.as_ref())
+}
 
-/// Returns the tests of each part, or why it is not available.
-pub fn parts(proven: &Result<Proven, Off>) -> [(&'static str, Result<&Vec<Trial>, &Off>); 2] {
-    let (route, shortcut) = match proven {
-        Ok(proven) => (proven.route.as_ref(), proven.shortcut.as_ref()),
-        Err(off) => (Err(off), Err(off)),
-    };
-    [(ROUTE, route), (SHORTCUT, shortcut)]
+/// The same with its name, as `kernel-check` lists it.
+pub fn parts(proven: &Result<Proven, Off>) -> [(&'static str, Result<&Vec<Trial>, &Off>); 1] {
+    [("route", route(proven))]
 }
 
 /// The same for the two parts of the local route.
@@ -185,7 +182,6 @@ pub fn start(
     mut settings: FastPathSettings,
     cgroup: Option<PathBuf>,
     greetings: &[&[u8]],
-    wants_shortcut: bool,
     coverage: Coverage,
 ) -> Result<Proven, Off> {
     is_proven(std::env::consts::ARCH)?;
@@ -213,11 +209,6 @@ pub fn start(
     lift_memory_limit();
     let path = FastPath::start(&settings).map_err(because)?;
     let route = passed(selftest::run(&path, coverage));
-    let shortcut = match path.shortcut_refused() {
-        _ if !wants_shortcut => Err(Off::Unwanted("kernel.shortcut is false")),
-        Ok(()) => passed(selftest::run_shortcut(&path, coverage)),
-        Err(error) => Err(because(error)),
-    };
     let local_error = super::lock(&path.loaded.local_error).take();
     let local_requests = match local_error {
         _ if !wants_local => Err(Off::Unwanted("kernel.local_clients is off")),
@@ -238,7 +229,6 @@ pub fn start(
         path,
         datastore: settings.datastore,
         route,
-        shortcut,
         local_requests,
         local_replies,
         fionread_fault,
@@ -325,7 +315,7 @@ pub fn check(meant: Option<SocketAddr>, cgroup: Option<PathBuf>, local_clients: 
     }
     // The artificial datastore is in the cgroup of this process.
     let root = cgroup2(&fs::read_to_string("/proc/self/mounts").unwrap_or_default());
-    start(settings, cgroup.map(|cgroup| root.map_or(cgroup, narrowed)), &[], true, Coverage::Full)
+    start(settings, cgroup.map(|cgroup| root.map_or(cgroup, narrowed)), &[], Coverage::Full)
 }
 
 /// Checks that a real connection to the datastore is seen. `None`: unknown, because the datastore does not answer yet.

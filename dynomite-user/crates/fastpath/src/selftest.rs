@@ -3,12 +3,11 @@
 //! Owns: both ends of these connections. Knows nothing of: the real datastore.
 //!
 //! The tests take a quarter of a second, or up to 30 s on an overloaded host. They delay the start of the node only
-//! with `mode: required`, `shortcut` or `local_clients`.
+//! with `mode: required` or `local_clients`.
 
 mod extended;
 mod local;
 mod rig;
-mod shortcut;
 mod sockets;
 mod trials;
 
@@ -153,28 +152,6 @@ fn run_with_flows(path: &Arc<FastPath>, all: impl Iterator<Item = trials::FlowTr
     if let (true, Some(fault)) = (is_short, trials.last_mut().and_then(|trial| trial.fault.as_mut())) {
         *fault += &format!("; {MEMORY_ADVICE}");
     }
-    trials
-}
-
-/// Runs the tests of the shortcut up to the first failure.
-pub fn run_shortcut(path: &Arc<FastPath>, coverage: Coverage) -> Vec<Trial> {
-    let aimed = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|store| {
-        path.aim(store.local_addr()?, DatastoreProtocol::Resp)?;
-        Ok(store)
-    });
-    let store = match aimed {
-        Ok(store) => store,
-        Err(error) => return vec![unable(&error)],
-    };
-    let rig = &shortcut::ShortcutRig::new(Arc::clone(path), store);
-    let trials = each(coverage.select(shortcut::TRIALS, shortcut::EXTENDED).map(|(name, trial)| {
-        let trial = move || {
-            path.switch_shortcut(true);
-            trial(rig)
-        };
-        (*name, trial)
-    }));
-    path.switch_shortcut(false);
     trials
 }
 

@@ -164,11 +164,6 @@ pub(crate) fn force_send_buffer(socket: BorrowedFd<'_>, bytes: u32) -> io::Resul
     set_option(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_SNDBUFFORCE, &((bytes / 2) as i32))
 }
 
-/// The same for the receive buffer.
-pub(crate) fn force_receive_buffer(socket: BorrowedFd<'_>, bytes: u32) -> io::Result<()> {
-    set_option(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, &((bytes / 2) as i32))
-}
-
 /// Does the kernel load a program of two instructions within this time, or refuse to? One whose BPF part is stuck does
 /// neither, and the calling process sleeps until the machine is restarted, whatever signals come. So a child process asks.
 pub(crate) fn answers_loading(limit: Duration) -> io::Result<bool> {

@@ -1,5 +1,5 @@
-//! Disables a part of the fast path that lost data, and enables it again after a while if its self-test passes then.
-//! Owns: the faults of one part. Pure: input are faults and times, output is whether to use the part.
+//! Disables the fast path if it loses data, and enables it again after a while if its self-test passes then.
+//! Owns: the faults. Pure: input are faults and times, output is whether to use the fast path.
 
 use std::time::Duration;
 

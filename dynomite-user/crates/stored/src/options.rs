@@ -11,6 +11,7 @@ const OLD_OPTIONS: &[OldOption] = &[
     OldOption { name: "hints_directory", change: Renamed("state_directory") },
     OldOption { name: "stats_token_file", change: Renamed("admin_token_file") },
     OldOption { name: "fill_bytes_per_second", change: Dropped("heal_keys_per_second limits a join") },
+    OldOption { name: "kernel.shortcut", change: Dropped("for the same gain, give Redis a unixsocket") },
 ];
 
 #[derive(Debug)]

@@ -59,10 +59,6 @@ pub const KERNEL: &[OptionRow] = rows! {
     "busy_clients_max" Count(0, MAX), Is("8"),
         "With more clients than this that wait for an answer at the same time, the daemon answers all, except those on the local route.",
         |config, value| config.kernel.busy_clients_max = value.number();
-    "shortcut" Flag, Is("false"),
-        "The daemon's shared connections to a local datastore bypass TCP. That speeds up some loads, but slows down \
-         large writes.",
-        |config, value| config.kernel.shortcut = value.flag();
     "local_clients" Choice(LocalClients::NAMES), Is("off"),
         "auto: clients on this host bypass TCP, which changes their sockets: see docs/local-route.md. On Linux 5.10 \
          and 6.1 only requests bypass TCP, and on 7.3 replies do too, if the self-test passes. On 6.18.44 the route \

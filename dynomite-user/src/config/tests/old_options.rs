@@ -37,6 +37,17 @@ fn a_dropped_option_is_ignored() {
 }
 
 #[test]
+fn an_option_within_a_map_is_dropped_only_there() {
+    let old = "kernel:\n  shortcut: true\n  flows_max: 7";
+    assert_eq!(config(old), config("kernel: {flows_max: 7}"));
+    assert_eq!(config("kernel: {shortcut: true}"), config(""));
+    warned(old, &[&format!("line 7: {}", OldOption::find("kernel.shortcut").expect("a row").warning())]);
+    for misplaced in ["shortcut: true", "kernel.shortcut: true", "hot_keys: {shortcut: true}"] {
+        assert!(check(&with(misplaced)).expect_err(misplaced)[0].text.contains("is unknown"), "{misplaced}");
+    }
+}
+
+#[test]
 fn both_names_of_an_option_are_refused() {
     let error = |line: usize| {
         format!(

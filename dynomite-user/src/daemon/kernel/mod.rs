@@ -125,8 +125,8 @@ impl Kernel {
             control.members.peer_filter.install(move |address| guard_monitor.refuses(address));
         }
         warnings::log_risk(config);
-        // Connections use the shortcut and the local route only if these are available when they are opened.
-        let proves_first = is_required || wanted.shortcut || wanted.wants_local_clients();
+        // Connections use the local route only if that is available when they are opened.
+        let proves_first = is_required || wanted.wants_local_clients();
         let proven = match embedded {
             true => Err(Off::NoTcp("the datastore is embedded in this process")),
             false if proves_first => prove(config),
@@ -256,40 +256,28 @@ impl Kernel {
 
     /// Logs the state of each part. Returns an error if the configuration requires a part that is unavailable.
     fn log_state(&self, state: &KernelState) -> anyhow::Result<()> {
-        let wanted = &self.config.kernel;
-        let wants_another = wanted.shortcut || self.guard_monitor.is_some();
-        // A reason that holds for both is logged once.
-        let said = match &state.proven {
-            Ok(_) => 2,
-            // Not yet.
-            Err(Off::Unproven) => 0,
-            Err(_) => 1,
-        };
-        let parts = probe::parts(&state.proven).into_iter().zip(self.why_off(state));
-        for (name, ((part, proven), (_, why))) in ["fast path", "shortcut"].into_iter().zip(parts).take(said) {
-            match (proven, why) {
-                (Err(Off::Unwanted(_)), _) if part == probe::SHORTCUT => {}
-                (Err(Off::Unwanted(why)), _) if wants_another => always!("{name}: off, {why}"),
-                // A node that was away first gets the writes it has missed.
-                (Ok(trials), Some(_)) if self.control.node.state() != NodeState::Normal => {
-                    always!("{name}: on once the node's state is NORMAL, {} self-tests passed", trials.len());
-                }
-                (Ok(trials), Some(why)) if why == RING_UNKNOWN => {
-                    always!("{name}: on once the ring is known, {} self-tests passed", trials.len());
-                }
-                (Ok(trials), Some(why)) if why == MODE_UNKNOWN => {
-                    always!(
-                        "{name}: on once the node knows how the cluster replicates, {} self-tests passed",
-                        trials.len()
-                    );
-                }
-                (_, Some(why)) if self.is_required => {
-                    bail!("kernel.mode is required, but the {name} is not available: {why}")
-                }
-                (_, Some(why)) => always!("{name}: off, {why}"),
-                (Ok(trials), None) => always!("{name}: on, {} self-tests passed", trials.len()),
-                (Err(_), None) => {}
+        match (probe::route(&state.proven), self.why_off(state)) {
+            (Err(Off::Unproven), _) => {}
+            (Err(Off::Unwanted(why)), _) if self.guard_monitor.is_some() => always!("fast path: off, {why}"),
+            // A node that was away first gets the writes it has missed.
+            (Ok(trials), Some(_)) if self.control.node.state() != NodeState::Normal => {
+                always!("fast path: on once the node's state is NORMAL, {} self-tests passed", trials.len());
             }
+            (Ok(trials), Some(why)) if why == RING_UNKNOWN => {
+                always!("fast path: on once the ring is known, {} self-tests passed", trials.len());
+            }
+            (Ok(trials), Some(why)) if why == MODE_UNKNOWN => {
+                always!(
+                    "fast path: on once the node knows how the cluster replicates, {} self-tests passed",
+                    trials.len()
+                );
+            }
+            (_, Some(why)) if self.is_required => {
+                bail!("kernel.mode is required, but the fast path is not available: {why}")
+            }
+            (_, Some(why)) => always!("fast path: off, {why}"),
+            (Ok(trials), None) => always!("fast path: on, {} self-tests passed", trials.len()),
+            (Err(_), None) => {}
         }
         self.log_local(state);
         Ok(())
@@ -320,9 +308,7 @@ impl Kernel {
 
     fn publish(&self, state: &mut KernelState) {
         let Ok(proven) = &state.proven else { return };
-        let is_given_up = proven.path.shortcut_is_given_up();
         let is_allowed = state.forbidden().is_none();
-        proven.path.switch_shortcut(proven.shortcut.is_ok() && is_allowed && !is_given_up);
         proven.path.switch_local(self.local_settings(state).ok());
         let routing = match &state.flow_budget {
             _ if state.moved_to.is_some_and(|to| to != proven.datastore) => Err(format!(
@@ -341,21 +327,14 @@ impl Kernel {
         state.unroutable = routing.err();
     }
 
-    /// Why each part is off, if it is.
-    fn why_off(&self, state: &KernelState) -> [(&'static str, Option<String>); 2] {
-        probe::parts(&state.proven).map(|(part, proven)| {
-            let why = match proven {
-                Err(off) => Some(off.to_string()),
-                Ok(_) if state.forbidden().is_some() => state.forbidden().map(|off| off.to_string()),
-                Ok(_) if part == probe::ROUTE && state.path().is_some_and(|path| path.route_is_given_up()) => {
-                    Some(Off::GivenUp.to_string())
-                }
-                Ok(_) if part == probe::ROUTE => state.unroutable.clone(),
-                Ok(_) if state.path().is_some_and(|path| path.shortcut_is_given_up()) => Some(Off::GivenUp.to_string()),
-                Ok(_) => None,
-            };
-            (part, why)
-        })
+    /// Why the fast path is off, if it is.
+    fn why_off(&self, state: &KernelState) -> Option<String> {
+        match (probe::route(&state.proven), state.forbidden()) {
+            (Err(off), _) => Some(off.to_string()),
+            (Ok(_), Some(off)) => Some(off.to_string()),
+            _ if state.path().is_some_and(|path| path.route_is_given_up()) => Some(Off::GivenUp.to_string()),
+            _ => state.unroutable.clone(),
+        }
     }
 }
 
@@ -393,7 +372,7 @@ impl KernelSwitch for Kernel {
             return Ok(());
         }
         match self.why_off(&state) {
-            [(_, Some(why)), (_, Some(_))] if on => Err(why),
+            Some(why) if on => Err(why),
             _ => Ok(()),
         }
     }

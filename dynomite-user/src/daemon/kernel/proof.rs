@@ -69,41 +69,34 @@ impl Kernel {
         }
     }
 
-    /// Parts that have failed their self-test are tested again after a while, or now: the reason may be gone. Returns true
-    /// if there are any.
+    /// A self-test that has failed is repeated after a while, or now: the reason may be gone. Returns true if it has failed.
     pub(super) fn repeat_failed(&self, proven: &Result<Proven, Off>, is_urgent: bool) -> bool {
-        let Ok(proven) = proven else { return false };
-        let parts = [&proven.route, &proven.shortcut].map(|part| matches!(part, Err(Off::SelfTest(_))));
-        proven.path.repeat_tests(parts, is_urgent, self.clock.now());
-        parts.contains(&true)
+        let Ok(Proven { path, route: Err(Off::SelfTest(_)), .. }) = proven else { return false };
+        path.repeat_test(is_urgent, self.clock.now());
+        true
     }
 
-    /// A part that was disabled or failed its self-test may be enabled after a while, if separate programs pass the self-test
-    /// then. Clients are served meanwhile, and their flows are not affected.
+    /// A fast path that was disabled or failed its self-test may be enabled after a while, if separate programs pass the
+    /// self-test then. Clients are served meanwhile, and their flows are not affected.
     fn test_again(&self, path: &FastPath) {
         if !path.is_due(self.clock.now()) {
             return;
         }
         let tested = probe::check(None, self.config.kernel.cgroup.clone(), false);
-        let faults = probe::parts(&tested).map(|(_, trials)| trials.err().map(ToString::to_string));
-        let [route, shortcut] = &faults;
-        path.tested([route.is_none(), shortcut.is_none()], self.clock.now());
+        let fault = probe::route(&tested).err().map(ToString::to_string);
+        path.tested(fault.is_none(), self.clock.now());
         let state = &mut self.state();
-        if let (Ok(proven), Ok(tested)) = (&mut state.proven, tested) {
-            for (part, again) in [(&mut proven.route, tested.route), (&mut proven.shortcut, tested.shortcut)] {
-                if let Err(Off::SelfTest(_)) = part {
-                    *part = again;
-                }
-            }
+        if let (Ok(proven), Ok(tested)) = (&mut state.proven, tested)
+            && let Err(Off::SelfTest(_)) = proven.route
+        {
+            proven.route = tested.route;
         }
         self.publish(state);
-        for ((part, why), fault) in self.why_off(state).into_iter().zip(faults) {
-            match (why, fault) {
-                (None, _) => always!("{part}: on, it was tested again"),
-                (Some(why), Some(fault)) if why == fault => tracing::error!("{part}: still off, {why}"),
-                (Some(why), Some(fault)) => tracing::error!("{part}: off, {why}; tested again, {fault}"),
-                (Some(_), None) => {}
-            }
+        match (self.why_off(state), fault) {
+            (None, _) => always!("route: on, it was tested again"),
+            (Some(why), Some(fault)) if why == fault => tracing::error!("route: still off, {why}"),
+            (Some(why), Some(fault)) => tracing::error!("route: off, {why}; tested again, {fault}"),
+            (Some(_), None) => {}
         }
     }
 }
@@ -174,8 +167,7 @@ pub(super) fn prove(config: &Config) -> Result<Proven, Off> {
     };
     let greeting = workers::greeting(config);
     let greeting: Vec<&[u8]> = greeting.iter().map(Vec::as_slice).collect();
-    let mut proven =
-        probe::start(settings, config.kernel.cgroup.clone(), &greeting, config.kernel.shortcut, Coverage::Essential)?;
+    let mut proven = probe::start(settings, config.kernel.cgroup.clone(), &greeting, Coverage::Essential)?;
     if config.kernel.local_clients == LocalClients::Auto {
         proven.require_fionread();
     }

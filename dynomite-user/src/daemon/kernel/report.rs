@@ -117,7 +117,7 @@ impl Kernel {
     /// Returns the document at `/kernel`.
     pub(super) fn document(&self) -> String {
         let state = self.state();
-        let [(_, route), (_, shortcut)] = self.why_off(&state);
+        let route = self.why_off(&state);
         let path = state.path();
         let guarded = self.guard_monitor.as_ref().map_or(&[][..], |guard_monitor| guard_monitor.trials());
         let trials = probe::parts(&state.proven)
@@ -138,11 +138,6 @@ impl Kernel {
                 "choice": path.as_ref().map(|path| self.describe_choice(path)),
                 "testing": matches!(state.proven, Err(probe::Off::Unproven)),
             },
-            "shortcut": {
-                "on": shortcut.is_none(),
-                "why": shortcut,
-                "connections": path.as_ref().map(|path| path.shortcuts_now()),
-            },
             "local": self.describe_local(&state),
             "guard": self.guard_monitor.as_ref().map(|guard_monitor| guard_monitor.describe()),
             "self_test": trials.map(|trial| json!({
@@ -160,11 +155,9 @@ impl Sections for Kernel {
     fn sections(&self) -> Vec<Section> {
         let mut section = Section::new("kernel");
         let state = self.state();
-        let [(_, route), (_, shortcut)] = self.why_off(&state);
+        let route = self.why_off(&state);
         section.gauge("route_on", "1 when the fast path is on", route.is_none().into());
         section.text("route_why", "why the fast path is off", route.unwrap_or_default());
-        section.gauge("shortcut_on", "1 when shared datastore connections bypass TCP", shortcut.is_none().into());
-        section.text("shortcut_why", "why the shortcut is off", shortcut.unwrap_or_default());
         section.rare();
         if self.config.kernel.wants_local_clients() {
             section.gauge(
@@ -189,7 +182,6 @@ impl Sections for Kernel {
         self.show_usage(&state, &mut section);
         let Ok(proven) = &state.proven else { return vec![section] };
         self.counting().count(&proven.path);
-        section.gauge("shortcuts_now", "datastore connections that currently bypass TCP", proven.path.shortcuts_now());
         section.gauge("flows_now", "clients that are adopted or being adopted", proven.path.flows_now().into());
         section.gauge("flows_max", "maximum number of adopted clients", state.flow_budget.flows.into());
         let now = self.clock.now();

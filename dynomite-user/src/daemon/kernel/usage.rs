@@ -24,7 +24,7 @@ impl Kernel {
         }
         by_daemon.sort_by_key(|row| Reverse(row.requests));
         let by_kernel = served_requests(state);
-        let [(_, why_off), _] = self.why_off(state);
+        let why_off = self.why_off(state);
         let guard = match &self.guard_monitor {
             Some(guard_monitor) => guard_monitor.summary(),
             None if self.config.kernel.interfaces.is_empty() => {

@@ -111,7 +111,6 @@ fn flow_session(version: encode::Version, database: Database) -> FlowSession {
 #[ext(Adopt)]
 pub(super) impl Worker {
     fn set_fast_path(&mut self, handle: FastPathHandle) {
-        self.io.kernel = Some(handle.share());
         self.fast_path = Some(WorkerFastPath::new(handle, self.settings.busy_clients_max, self.settings.protocol));
     }
 

@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 use std::io;
 
 use dynomite_base::{Histogram, Moment, Stat, Stats};
-use dynomite_common::limits::SHORTCUT_FRAME_BYTES_MAX;
 use dynomite_protocol::memcache::pairing::{self, Pairing};
 use dynomite_protocol::{Database, Databases, Expect, ReplyScanner, Scanned};
 use dynomite_state::WriteTracker;
@@ -18,8 +17,7 @@ use super::descriptors::Lease;
 use super::lifecycle::LinkEnd;
 use super::link::Link;
 use super::shared_datastores::runs_script;
-use super::shortcut_breaks::ShortcutBreaks;
-use super::transport::{Dial, ShortcutPath, Transport};
+use super::transport::Transport;
 use crate::coordinator::{ClientId, Leg, Outgoing, SendError};
 
 /// One frame that was queued and is not answered yet.
@@ -59,16 +57,11 @@ pub struct Datastore<T: Transport> {
     pub owner: Option<ClientId>,
     /// Only for a connection that belongs to one client.
     pub lease: Option<Lease>,
-    /// Set if data may bypass TCP.
-    shortcut: Option<T::Shortcut>,
-    pub breaks: ShortcutBreaks,
     /// Those that are not answered, for `hot_cache`.
     pub writes: WriteTracker,
     /// Number of bytes in `sent`.
     unanswered: u64,
     queue: UnwrittenFrames,
-    /// Number of these frames that are too long for the shortcut.
-    large: u32,
     /// An error that it sent before any valid reply: the reason, if it closes the connection.
     pub refusal: Option<String>,
     /// It has answered the last greeting with LOADING.
@@ -141,12 +134,9 @@ impl<T: Transport> Datastore<T> {
             scanner,
             owner,
             lease: None,
-            shortcut: None,
-            breaks: ShortcutBreaks::default(),
             writes: WriteTracker::default(),
             unanswered: 0,
             queue: UnwrittenFrames::default(),
-            large: 0,
             refusal: None,
             is_loading: false,
             may_be_loading: false,
@@ -162,23 +152,9 @@ impl<T: Transport> Datastore<T> {
     }
 
     /// Prepares the connection for frames: connects if necessary, and sends `greeting` first on a new connection.
-    pub fn ready(
-        &mut self,
-        registry: &T::Registry,
-        greeting: &[Vec<u8>],
-        kernel: Option<&T::Kernel>,
-        now: Moment,
-        pool: &mut Pool,
-    ) -> bool {
+    pub fn ready(&mut self, registry: &T::Registry, greeting: &[Vec<u8>], now: Moment, pool: &mut Pool) -> bool {
         let was_down = self.link.life().is_down();
-        let kernel = kernel.filter(|_| self.owner.is_none());
-        let dial = |dial: &Dial<'_>| {
-            self.shortcut = None;
-            let (stream, shortcut) = T::dial(registry, dial, kernel)?;
-            self.shortcut = shortcut;
-            Ok(stream)
-        };
-        if !self.link.ready_by(now, dial) {
+        if !self.link.ready(registry, now) {
             return false;
         }
         if was_down {
@@ -309,79 +285,16 @@ impl<T: Transport> Datastore<T> {
         scanner.scan(expect, bytes)
     }
 
-    /// The connection is established, and nothing was written yet.
-    pub fn connected(&mut self) {
-        if let (Some(shortcut), Some(stream)) = (&mut self.shortcut, self.link.stream()) {
-            shortcut.join(stream);
-            shortcut.settle(self.large > 0);
-        }
-    }
-
-    /// Returns true if there may be more data without an event.
-    pub fn on_read(&mut self, bytes: usize) -> bool {
-        self.shortcut.as_mut().is_some_and(|shortcut| shortcut.on_read(bytes))
-    }
-
-    /// Replies were processed. Returns true if more data may be written now.
-    pub(crate) fn may_continue(&mut self) -> bool {
-        self.settle();
-        self.shortcut.is_some() && !self.link.outbox.is_empty()
-    }
-
-    /// The shortcut may have been switched on or off. Returns true if more data may be written now.
-    pub(crate) fn refresh_shortcut(&mut self) -> bool {
-        if let Some(shortcut) = &mut self.shortcut {
-            shortcut.refresh();
-        }
-        self.may_continue()
-    }
-
-    fn settle(&mut self) {
-        if self.shortcut.is_some()
-            && self.link.life().is_connected()
-            && self.written() == 0
-            && let Some(shortcut) = &mut self.shortcut
-        {
-            shortcut.settle(self.large > 0);
-        }
-    }
-
     /// Number of bytes that were written and not answered.
     fn written(&self) -> u64 {
         self.unanswered.saturating_sub(self.link.outbox.len() as u64)
     }
 
-    fn allowance(&self) -> usize {
-        let Some(shortcut) = &self.shortcut else { return usize::MAX };
-        let written = self.written();
-        let allowance = shortcut.allowance(written);
-        if shortcut.is_turning() { allowance.min(self.rest_of_begun(written)) } else { allowance }
-    }
-
-    /// Returns the length of the rest of a frame that was written partly.
-    fn rest_of_begun(&self, written: u64) -> usize {
-        let mut end = 0;
-        let ends = self.sent.iter().map(|sent| {
-            end += sent.bytes;
-            end
-        });
-        let end = ends.take_while(|_| written > 0).find(|&end| end >= written);
-        end.map_or(0, |end| (end - written) as usize)
-    }
-
-    /// Counts a failure of the shortcut: the connection stopped working or received invalid data.
-    pub fn distrust(&self, now: Moment) {
-        if let Some(shortcut) = &self.shortcut {
-            shortcut.distrust(now);
-        }
-    }
-
-    /// Writes what may be written now. The rest waits for replies.
+    /// Writes as much as the socket takes.
     pub fn flush(&mut self, registry: &T::Registry, now: Moment, pool: &mut Pool, stats: &Stats) -> io::Result<()> {
-        let limit = self.allowance();
         let waiting = self.queue.waiting;
         let oldest = self.sent.len().checked_sub(waiting).and_then(|index| self.sent.get(index)).map(|sent| sent.at);
-        let flushed = self.link.flush_part(limit, registry, pool);
+        let flushed = self.link.flush_part(usize::MAX, registry, pool);
         if self.ended_at.is_some() {
             self.link.finish();
         }
@@ -412,17 +325,7 @@ impl<T: Transport> Datastore<T> {
             pairing.on_request(frame);
         }
         let bytes = frame.len() as u64;
-        if bytes > SHORTCUT_FRAME_BYTES_MAX {
-            self.large += 1;
-            if let Some(shortcut) = &mut self.shortcut {
-                shortcut.turn();
-            }
-            self.settle();
-        }
-        match frame.len() <= self.allowance() {
-            true => self.link.push(frame, pool),
-            false => self.link.queue(frame, pool),
-        }
+        self.link.push(frame, pool);
         self.unanswered += bytes;
         self.frames += 1;
         self.queue.waiting += 1;
@@ -435,12 +338,7 @@ impl<T: Transport> Datastore<T> {
             true => (Stat::write_responses, Stat::write_response_bytes),
             false => (Stat::read_responses, Stat::read_response_bytes),
         };
-        let bytes = sent.bytes;
-        self.unanswered -= bytes;
-        self.large -= u32::from(bytes > SHORTCUT_FRAME_BYTES_MAX);
-        if let Some(shortcut) = &mut self.shortcut {
-            shortcut.on_answered(bytes);
-        }
+        self.unanswered -= sent.bytes;
         self.heard_at = now;
         if sent.is_counted {
             self.writes.end();
@@ -457,9 +355,7 @@ impl<T: Transport> Datastore<T> {
 
     /// Resets the state after the connection was lost, and returns the outstanding frames.
     pub fn forget(&mut self, fresh: ReplyScanner, stats: &Stats) -> VecDeque<SentToDatastore> {
-        let was_on_shortcut = self.shortcut.take().is_some_and(|shortcut| shortcut.is_used());
-        self.breaks.on_lost(was_on_shortcut && !self.sent.is_empty());
-        (self.unanswered, self.large) = (0, 0);
+        self.unanswered = 0;
         (self.scanner, self.selected) = (fresh, Database::FIRST);
         self.pairing = self.pairing.take().map(|_| Pairing::default());
         (self.need, self.passed_over, self.refusal) = (0, 0, None);

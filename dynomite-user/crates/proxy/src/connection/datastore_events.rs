@@ -13,7 +13,7 @@ use super::datastore::{Datastore, ReplyOf, SentToDatastore};
 use super::lifecycle::LinkEnd;
 use super::link::LinkProgress;
 use super::silence::datastore_time_limit;
-use super::transport::{Readiness, ShortcutPath};
+use super::transport::Readiness;
 use super::worker::{Host, Worker};
 use crate::coordinator::Effects as _;
 use crate::coordinator::clients::series_replies::Collected;
@@ -29,10 +29,6 @@ impl<H: Host> Worker<H> {
             LinkProgress::Connected => {
                 self.stats.bump(Stat::datastore_connects);
                 self.stats.bump(Stat::datastore_connections);
-                datastore.connected();
-                if datastore.breaks.on_connected(datastore.link.life().has_failed()) {
-                    self.count_shortcut_break();
-                }
                 self.io.mark_datastore(index);
             }
             LinkProgress::Same => {}
@@ -49,19 +45,15 @@ impl<H: Host> Worker<H> {
         loop {
             let Some(datastore) = self.io.datastores.get_mut(index) else { return };
             match datastore.link.read(datastore.need, &mut self.io.pool) {
-                // After a reset, an adopted socket may return "would block" forever.
+                // The end of the connection is reported only once.
                 Ok(None) if closed => return self.datastore_closed(index),
                 Ok(None) => return,
                 Ok(Some((count, filled))) => {
-                    let more = filled | datastore.on_read(count);
-                    if datastore.breaks.on_data() {
-                        self.count_shortcut_break();
-                    }
                     self.stats.add(Stat::datastore_bytes_in, count as u64);
                     if !self.handle_replies(index) {
                         return self.lose_datastore(index, Stat::server_err);
                     }
-                    if !more && !closed {
+                    if !filled && !closed {
                         return;
                     }
                 }
@@ -71,12 +63,6 @@ impl<H: Host> Worker<H> {
                     return self.lose_datastore(index, Stat::server_err);
                 }
             }
-        }
-    }
-
-    fn count_shortcut_break(&self) {
-        if let Some(path) = &self.io.kernel {
-            H::Shortcut::distrust_closed(path, self.io.now);
         }
     }
 
@@ -219,9 +205,6 @@ impl<H: Host> Worker<H> {
             datastore.scanner = scanner;
             datastore.need = need;
             over = datastore.owner.filter(|_| datastore.is_over());
-            if datastore.may_continue() {
-                self.io.mark_datastore(index);
-            }
         }
         if let Some(owner) = over.filter(|_| self.io.replica_of(index).is_some()) {
             self.io.drop_replica(owner);
@@ -242,7 +225,6 @@ impl<H: Host> Worker<H> {
 
     fn reject_replies(&mut self, index: usize, why: &str) {
         self.stats.bump(Stat::datastore_protocol_errors);
-        self.io.datastores[index].distrust(self.io.now);
         self.io.log_datastore_lost(index, &why);
     }
 
@@ -287,10 +269,6 @@ impl<H: Host> Worker<H> {
         };
         let sent = datastore.forget(fresh, &self.stats);
         datastore.link.break_off(end, &self.io.registry, self.io.now);
-        if datastore.breaks.is_pending() {
-            datastore.link.retry_now(self.io.now);
-            self.io.ready_datastore(index);
-        }
         if index == 0 && self.io.verifies_datastore() {
             self.io.ready_datastore(index);
         }
@@ -368,9 +346,6 @@ impl<H: Host> Worker<H> {
             let hung = self.io.replica_of(index).is_some_and(|peer| self.coordinator.is_hung(peer));
             let is_stuck = is_stuck || hung || !is_switching && self.io.is_at_lost_peer(index);
             let Some(datastore) = self.io.datastores.get_mut(index) else { continue };
-            if is_stuck {
-                datastore.distrust(self.io.now);
-            }
             let gave_up = datastore.link.give_up(&self.io.registry, self.io.now);
             if gave_up || is_stuck {
                 match gave_up {

@@ -118,13 +118,8 @@ impl<T: Transport> Link<T> {
 
     /// Returns true if data may be queued. Connects if it is time for an attempt.
     pub fn ready(&mut self, registry: &T::Registry, now: Moment) -> bool {
-        self.ready_by(now, |dial| Ok(T::dial(registry, dial, None)?.0))
-    }
-
-    /// The same, with another function to connect.
-    pub(crate) fn ready_by(&mut self, now: Moment, dial: impl FnOnce(&Dial<'_>) -> io::Result<T::Stream>) -> bool {
         if self.life.dials(now)
-            && let Err(error) = self.dial(dial)
+            && let Err(error) = self.dial(registry)
         {
             tracing::debug!(address = ?self.address, %error, "dial failed");
             self.failure = Some(error);
@@ -133,17 +128,17 @@ impl<T: Transport> Link<T> {
         !self.life.is_down()
     }
 
-    fn dial(&mut self, dial: impl FnOnce(&Dial<'_>) -> io::Result<T::Stream>) -> io::Result<()> {
+    fn dial(&mut self, registry: &T::Registry) -> io::Result<()> {
         let Some(address) = &self.address else { return Err(io::Error::other("its address is not known")) };
-        let stream = dial(&Dial {
+        let dial = Dial {
             address,
             unix_socket: self.unix_socket.as_deref().filter(|socket| *address == Address::Tcp(socket.instead_of)),
             token: self.token,
             user_timeout: self.user_timeout,
             tls: self.tls.as_deref().filter(|_| !self.is_plain_next),
             c_encryption: self.c_encryption.as_ref(),
-        })?;
-        (self.stream, self.waits_to_write) = (Some(stream), true);
+        };
+        (self.stream, self.waits_to_write) = (Some(T::dial(registry, &dial)?), true);
         Ok(())
     }
 

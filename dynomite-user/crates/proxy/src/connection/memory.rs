@@ -18,7 +18,7 @@ use super::client::Client;
 use super::descriptors::{DescriptorUse, Descriptors, ReservedDescriptors};
 use super::peer_server::{PeerServer, Role};
 use super::perform::Io;
-use super::transport::{Dial, Interest, PollToken, Readiness, ShortcutPath, Socket, Transport};
+use super::transport::{Dial, Interest, PollToken, Readiness, Socket, Transport};
 use super::worker::{Host, Worker, WorkerSettings};
 use crate::coordinator::{ClientId, Requester};
 
@@ -182,14 +182,12 @@ impl Transport for InMemory {
     type Registry = Streams;
     type Stream = MemoryStream;
     type Directory = FixedPeers;
-    type Kernel = ();
-    type Shortcut = ();
     type Adoption = ();
 
-    fn dial(streams: &Streams, dial: &Dial<'_>, _: Option<&()>) -> io::Result<(MemoryStream, Option<()>)> {
+    fn dial(streams: &Streams, dial: &Dial<'_>) -> io::Result<MemoryStream> {
         let stream = streams.open(dial.token, StreamPhase::Dialing);
         stream.output(StreamOutput::Dial(dial.address.clone()));
-        Ok((stream, None))
+        Ok(stream)
     }
 
     fn watch(_: &Streams, _: &mut MemoryStream, _: PollToken, _: Interest) -> io::Result<()> {
@@ -216,8 +214,6 @@ impl Host for InMemory {
         worker.host.submissions.extend(submissions);
     }
 }
-
-impl ShortcutPath<InMemory> for () {}
 
 impl MemoryStream {
     fn with<R>(&self, act: impl FnOnce(&mut MemoryEndpoint) -> R) -> R {

@@ -29,7 +29,6 @@ pub mod peers;
 pub mod perform;
 pub mod read_state;
 pub(crate) mod shared_datastores;
-mod shortcut_breaks;
 pub mod silence;
 pub(crate) mod throttle;
 mod tracking;

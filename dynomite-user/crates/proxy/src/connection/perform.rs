@@ -73,8 +73,6 @@ pub struct Io<T: Transport> {
     /// Shared connections first (see `shared_datastores`), then clients' own.
     pub datastores: Slab<Datastore<T>>,
     pub peers: Peers<T>,
-    /// The fast path, for shared datastore connections; `None`: not available.
-    pub kernel: Option<T::Kernel>,
     /// The datastore's unix socket, for shared connections.
     pub unix_socket: Option<Arc<UnixSocket>>,
     pub dirty_clients: Vec<usize>,
@@ -140,7 +138,6 @@ impl<T: Transport> Io<T> {
             memory: Arc::default(),
             link_bytes: 0,
             now: Moment(0),
-            kernel: None,
             unix_socket: None,
             clients: Slab::new(),
             datastores: Slab::new(),

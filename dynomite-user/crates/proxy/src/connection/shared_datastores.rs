@@ -85,21 +85,12 @@ impl<T: Transport> Io<T> {
         }
     }
 
-    /// The shortcut may have been switched on or off.
-    pub fn refresh_shortcuts(&mut self) {
-        for index in 0..self.all_shared() {
-            if self.datastores[index].refresh_shortcut() {
-                self.mark_datastore(index);
-            }
-        }
-    }
-
     /// Prepares a connection for frames. A new connection starts with the greeting.
     pub(crate) fn ready_datastore(&mut self, index: usize) -> bool {
         let datastore = &mut self.datastores[index];
         let was_down = datastore.link.life().is_down();
         let (registry, greeting) = (&self.registry, &self.settings.greeting);
-        if !datastore.ready(registry, greeting, self.kernel.as_ref(), self.now, &mut self.pool) {
+        if !datastore.ready(registry, greeting, self.now, &mut self.pool) {
             self.note_failure(index);
             return false;
         }

@@ -17,8 +17,7 @@ impl<T: Transport> Io<T> {
         let index = self.tracking();
         let datastore = &mut self.datastores[index];
         let was_down = datastore.link.life().is_down();
-        // Without the shortcut: reports come unasked.
-        if !datastore.ready(&self.registry, &self.settings.greeting, None, self.now, &mut self.pool) {
+        if !datastore.ready(&self.registry, &self.settings.greeting, self.now, &mut self.pool) {
             self.note_failure(index);
             return false;
         }

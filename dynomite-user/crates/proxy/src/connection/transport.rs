@@ -8,7 +8,7 @@ use std::io::{self, Read, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dynomite_base::{Address, Moment};
+use dynomite_base::Address;
 use dynomite_protocol::peer::encryption;
 use dynomite_state::PeerDirectory;
 use dynomite_tls::Connector;
@@ -18,18 +18,11 @@ pub trait Transport: Sized {
     type Registry;
     type Stream: Socket;
     type Directory: PeerDirectory;
-    /// The programs in the kernel, which provide shortcuts.
-    type Kernel;
-    type Shortcut: ShortcutPath<Self>;
     /// The state of one client in the fast path.
     type Adoption: Default;
 
-    /// Starts to connect, with a shortcut if `kernel` has one. The stream is watched for `Interest::ReadWrite`.
-    fn dial(
-        registry: &Self::Registry,
-        dial: &Dial<'_>,
-        kernel: Option<&Self::Kernel>,
-    ) -> io::Result<(Self::Stream, Option<Self::Shortcut>)>;
+    /// Starts to connect. The stream is watched for `Interest::ReadWrite`.
+    fn dial(registry: &Self::Registry, dial: &Dial<'_>) -> io::Result<Self::Stream>;
     /// Changes which events of a stream are reported.
     fn watch(
         registry: &Self::Registry,
@@ -96,37 +89,6 @@ pub trait Socket: Read + Write {
     fn flush_encrypted(&mut self) -> io::Result<bool> {
         Ok(true)
     }
-}
-
-/// A path to the local datastore that bypasses TCP; see `fastpath::Shortcut`. The defaults are those of one that is never used.
-pub trait ShortcutPath<T: Transport> {
-    /// The connection is established, and nothing was written yet.
-    fn join(&mut self, _stream: &T::Stream) {}
-    /// Nothing is in transit, so the path may change. `has_large`: a queued frame is too long for the shortcut.
-    fn settle(&mut self, _has_large: bool) {}
-    /// Starts to change back to TCP.
-    fn turn(&mut self) {}
-    fn is_turning(&self) -> bool {
-        false
-    }
-    /// The shortcut may have been switched on or off.
-    fn refresh(&mut self) {}
-    /// Returns how many bytes may be written while this many are not answered.
-    fn allowance(&self, _unanswered: u64) -> usize {
-        usize::MAX
-    }
-    /// Returns true if there may be more data without an event.
-    fn on_read(&mut self, _bytes: usize) -> bool {
-        false
-    }
-    fn on_answered(&mut self, _bytes: u64) {}
-    fn is_used(&self) -> bool {
-        false
-    }
-    /// Counts a failure of this shortcut.
-    fn distrust(&self, _now: Moment) {}
-    /// Counts a failure of one that is closed already.
-    fn distrust_closed(_kernel: &T::Kernel, _now: Moment) {}
 }
 
 /// The unix socket of a server that is configured with a TCP address.

@@ -35,16 +35,12 @@ const ENTRIES: &[(&str, MetricType, &str)] = &[
     ("peers", MetricType::Gauge, "reachable links links_c in_queue out_queue latency_max"),
     ("peers", MetricType::Counter, "requests replies errors timeouts missed_writes"),
     ("peers", MetricType::Summary, "latency"),
-    (
-        "kernel",
-        MetricType::Gauge,
-        "route_on route_why shortcut_on shortcut_why guard_on guard_why shortcuts_now flows_now flows_max",
-    ),
+    ("kernel", MetricType::Gauge, "route_on route_why guard_on guard_why flows_now flows_max"),
     (
         "kernel",
         MetricType::Counter,
         "guard_packets guard_bytes flows_adopted flows_released flows_refused flows_given_up flows_broken flows_torn
-         flows_spoiled relays shortcuts_joined shortcuts_refused shortcuts_tripped watchdog_trips verdicts
+         flows_spoiled relays watchdog_trips verdicts
          verdict_bytes",
     ),
 ];

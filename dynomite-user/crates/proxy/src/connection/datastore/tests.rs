@@ -22,14 +22,11 @@ fn down() -> Datastore<InMemory> {
 }
 
 #[test]
-fn the_rest_of_a_frame_that_is_partly_written() {
+fn queued_frames_do_not_count_as_written() {
     let mut datastore = down();
     let mut pool = Pool::default();
     for len in [10, 20, 30] {
         datastore.greet(&vec![b'x'; len], Moment(0), &mut pool);
-    }
-    for (written, rest) in [(0, 0), (1, 9), (9, 1), (10, 0), (11, 19), (30, 0), (31, 29), (60, 0)] {
-        assert_eq!(datastore.rest_of_begun(written), rest, "{written} written");
     }
     assert_eq!(datastore.written(), 0);
 }

@@ -79,7 +79,7 @@ impl<T: Transport> Effects for Io<T> {
         let index = self.private_of(client)?;
         let datastore = &mut self.datastores[index];
         let was_down = datastore.link.life().is_down();
-        if !datastore.ready(&self.registry, &self.settings.greeting, None, self.now, &mut self.pool) {
+        if !datastore.ready(&self.registry, &self.settings.greeting, self.now, &mut self.pool) {
             self.drop_private(client);
             return Err(SendError::Down);
         }
@@ -112,7 +112,7 @@ impl<T: Transport> Effects for Io<T> {
             }
         };
         let datastore = &mut self.datastores[index];
-        let is_ready = datastore.ready(&self.registry, greeting, None, self.now, &mut self.pool);
+        let is_ready = datastore.ready(&self.registry, greeting, self.now, &mut self.pool);
         if is_ready && was_down {
             datastore.offer(CLIENT_ID, Expect::ConnectionId, self.now, &mut self.pool);
             if at == PeerId::SELF {
