@@ -9,8 +9,6 @@ dyn_o_mite:
   peer_allow: members
   # curl http://127.0.0.1:22222/info
   stats_listen: 127.0.0.1:22222
-  # Only the current metric names.
-  legacy_metrics: false
   # The datastore: host, port, and a weight that has no meaning.
   servers:
   - 127.0.0.1:22122:1

@@ -5,7 +5,6 @@ dyn_o_mite:
   dyn_listen: 127.0.0.1:8101
   peer_allow: members
   stats_listen: 127.0.0.1:22222
-  legacy_metrics: false
   servers:
   - 127.0.0.1:22122:1
   tokens: 0

@@ -44,7 +44,6 @@ data:
       listen: 0.0.0.0:8102
       dyn_listen: 0.0.0.0:8101
       stats_listen: 0.0.0.0:22222
-      legacy_metrics: false
       servers: [127.0.0.1:6379:1]
       dyn_seed_provider: dns_provider
       enable_gossip: true
@@ -60,7 +59,6 @@ data:
       listen: 0.0.0.0:8102
       dyn_listen: 0.0.0.0:8101
       stats_listen: 0.0.0.0:22222
-      legacy_metrics: false
       servers: [127.0.0.1:6379:1]
       dyn_seed_provider: dns_provider
       enable_gossip: true
@@ -76,7 +74,6 @@ data:
       listen: 0.0.0.0:8102
       dyn_listen: 0.0.0.0:8101
       stats_listen: 0.0.0.0:22222
-      legacy_metrics: false
       servers: [127.0.0.1:6379:1]
       dyn_seed_provider: dns_provider
       enable_gossip: true

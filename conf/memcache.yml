@@ -4,7 +4,6 @@ dyn_o_mite:
   dyn_listen: 127.0.0.1:8101
   peer_allow: members
   stats_listen: 127.0.0.1:22222
-  legacy_metrics: false
   # 0: Redis, 1: memcached (text protocol).
   data_store: 1
   servers:

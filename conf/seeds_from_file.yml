@@ -6,7 +6,6 @@ dyn_o_mite:
   listen: 127.0.0.1:8102
   dyn_listen: 127.0.0.1:8101
   stats_listen: 127.0.0.1:22222
-  legacy_metrics: false
   servers:
   - 127.0.0.1:22122:1
   # The file has one node in each line, as in dyn_seeds, and may be the same on every node:

@@ -8,7 +8,6 @@ dyn_o_mite:
   dyn_listen: 127.0.0.2:8101
   peer_allow: members
   stats_listen: 127.0.0.2:22222
-  legacy_metrics: false
   servers:
   - 127.0.0.2:22122:1
   # Every other node: host, port, rack, datacenter, token.

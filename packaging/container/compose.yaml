@@ -43,7 +43,6 @@ configs:
         advertise: dynomite-a
         peer_allow: members
         stats_listen: 0.0.0.0:22222
-        legacy_metrics: false
         servers: [redis-a:6379:1]
         dyn_seeds: [dynomite-b:8101:rack1:dc-b:0]
         enable_gossip: true
@@ -60,7 +59,6 @@ configs:
         advertise: dynomite-b
         peer_allow: members
         stats_listen: 0.0.0.0:22222
-        legacy_metrics: false
         servers: [redis-b:6379:1]
         dyn_seeds: [dynomite-a:8101:rack1:dc-a:0]
         enable_gossip: true

@@ -4,7 +4,6 @@ dyn_o_mite:
   dyn_listen: 0.0.0.0:8101
   peer_allow: members
   stats_listen: 0.0.0.0:22222
-  legacy_metrics: false
   servers:
   - redis:6379:1
   tokens: 0

@@ -8,8 +8,6 @@ dyn_o_mite:
   peer_allow: members
   # For `dynomite admin`, Prometheus, and a browser at http://127.0.0.1:22222/ui
   stats_listen: 127.0.0.1:22222
-  # Only the current metric names.
-  legacy_metrics: false
   # The datastore: host, port, and a weight that has no meaning.
   servers:
   - 127.0.0.1:6379:1

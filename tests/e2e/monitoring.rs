@@ -26,7 +26,7 @@ pub fn node_with_expiring_certificate(directory: &Path) -> Option<Node> {
     let (options, path) = (NodeOptions::embedded(Kind::Redis), directory.display());
     let listen = format!("tls_listen: {}", options.host.port(8104));
     let tls = format!("client_tls: {{certificate: {path}/crt, key: {path}/key}}");
-    Some(Node::start(options.line(&listen).line(&tls).line("legacy_metrics: false")))
+    Some(Node::start(options.line(&listen).line(&tls)))
 }
 
 /// Runs promtool, which must succeed, and returns what it says.
@@ -47,16 +47,16 @@ fn metrics_and_rules_are_in_order() {
     let Some(program) = need("promtool") else { return };
     promtool(&program, &["check", "rules", "rules.yml"], "");
     promtool(&program, &["test", "rules", "rules_test.yml", "rules_long_test.yml"], "");
-    let alone = Node::start(NodeOptions::embedded(Kind::Redis).line("legacy_metrics: false")).get("/metrics");
+    let alone = Node::start(NodeOptions::embedded(Kind::Redis)).get("/metrics");
     assert!(alone.len() < 20_000, "{} bytes\n{alone}", alone.len());
-    let Some(cluster) = Cluster::start(Shape::embedded(2, 2, 1).line("legacy_metrics: false")) else { return };
+    let Some(cluster) = Cluster::start(Shape::embedded(2, 2, 1)) else { return };
     let idle = cluster.members[0].node.get("/metrics");
     assert!(idle.len() < 20_000, "{} bytes with three peers\n{idle}", idle.len());
     let mut client = cluster.client(0);
     assert_eq!(client.ask("SET k v"), Value::ok());
     client.ask("BLPOP none 0.01");
     let metrics = cluster.members[0].node.get("/metrics");
-    let Some(logged) = Cluster::start(Shape::log(1, 2, 1).line("legacy_metrics: false")) else { return };
+    let Some(logged) = Cluster::start(Shape::log(1, 2, 1)) else { return };
     logged.until_led();
     assert_eq!(logged.client(0).ask("SET k v"), Value::ok());
     until("a scrape has the last look", || logged.members[0].node.get("/metrics").contains("dynomite_check_healthy"));

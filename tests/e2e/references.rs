@@ -84,7 +84,7 @@ fn scrape_with_kernel() -> Option<String> {
     let (host, netns) = lan.machines()[0].clone();
     let datastore = Datastore::start_at(Kind::Redis, &[], host, Some(netns))?;
     let kernel = "kernel: {mode: auto, local_clients: auto, interface: [eth0]}";
-    let node = Node::start(NodeOptions { host, ..NodeOptions::before(&datastore) }.line(kernel).line(CURRENT_NAMES));
+    let node = Node::start(NodeOptions { host, ..NodeOptions::before(&datastore) }.line(kernel));
     if node.stat("route_on") == 0 {
         skip("the fast path is not available");
         return None;
@@ -94,8 +94,6 @@ fn scrape_with_kernel() -> Option<String> {
     Some(scrape_with(&node, "GET key", &["kernel_events_total", "kernel_verdicts_total", "kernel_guard_packets_total"]))
 }
 
-const CURRENT_NAMES: &str = "legacy_metrics: false";
-
 #[test]
 fn the_metrics_reference_is_fresh() {
     // A metric of the tables appears with its first event.
@@ -103,9 +101,9 @@ fn the_metrics_reference_is_fresh() {
     Stat::ALL.iter().for_each(|stat| registry.worker(0).bump(*stat));
     Histogram::ALL.iter().for_each(|histogram| registry.worker(0).record(*histogram, 1));
     let (identity, process) = (NodeIdentity::default(), ProcessStats::default());
-    let mut rows = describe(&metrics(&registry, &identity, &process, &[], MetricsFormat::Text, false), "");
+    let mut rows = describe(&metrics(&registry, &identity, &process, &[], MetricsFormat::Text), "");
     // The other metrics exist only in a running node.
-    let Some(mut cluster) = Cluster::start(Shape::embedded(1, 2, 1).line(CURRENT_NAMES)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::embedded(1, 2, 1)) else { return };
     rows.extend(describe(&cluster.members[0].node.get("/metrics"), ""));
     cluster.members[1].node.kill();
     let names =
@@ -114,7 +112,7 @@ fn the_metrics_reference_is_fresh() {
     for prefix in ["dynomite_hints_", "dynomite_client_commands_", "dynomite_peers_missed_writes_by_"] {
         rows.extend(describe(&scrape, prefix));
     }
-    let Some(mut cluster) = Cluster::start(Shape::log(1, 2, 1).line(CURRENT_NAMES)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::log(1, 2, 1)) else { return };
     cluster.until_led();
     rows.extend(describe(&cluster.members[0].node.get("/metrics"), "dynomite_log_"));
     cluster.members[1].node.kill();

@@ -92,7 +92,7 @@ fn the_datastore_queue_is_reported() {
         }
     });
     let settings = NodeOptions { server: fake.server(), embedded: false, ..NodeOptions::embedded(Kind::Redis) };
-    let node = Node::start(settings.line("workers: 1").line("legacy_metrics: false"));
+    let node = Node::start(settings.line("workers: 1"));
     let queues = || ["in_queue", "in_queue_bytes", "out_queue", "out_queue_bytes"].map(|name| node.stat(name));
     until("the reply to the probe of the start is counted", || node.stat("client_connections") == 0);
     let before = node.stat("client_bytes_out");
@@ -136,7 +136,7 @@ fn commands_are_counted_by_their_names() {
         (Kind::Redis, ["HSET h f v", "HGET h f"], ["hset", "hget"]),
         (Kind::Memcached, ["touch k 0", "mg k v"], ["touch", "mg"]),
     ] {
-        let node = Node::start(NodeOptions::embedded(kind).line("legacy_metrics: false"));
+        let node = Node::start(NodeOptions::embedded(kind));
         let mut client = node.client();
         for line in lines {
             match kind {

@@ -556,9 +556,7 @@ fn is_taken(cable: &Cable) -> bool {
 fn the_guard_is_detached_when_the_node_stops() {
     let Some(cable) = Cable::new() else { return };
     for ends in [|node: &mut Node| assert_eq!(node.stop(), Some(0)), |node: &mut Node| node.kill()] {
-        let mut node = Node::start(
-            node(&cable, "mode: auto, interface: [eth0, eth7], guard: enforce").line("legacy_metrics: false"),
-        );
+        let mut node = Node::start(node(&cable, "mode: auto, interface: [eth0, eth7], guard: enforce"));
         assert!(is_taken(&cable));
         let peer_port = node.peer_address();
         cable.connect(MEMBER[0], peer_port, TIMEOUT).expect("a member is let in");

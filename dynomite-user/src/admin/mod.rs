@@ -141,8 +141,6 @@ pub struct AccessRules {
     /// Only requests that `authority` permits see the names of keys.
     pub protects_key_names: bool,
     pub legacy_changes: LegacyChanges,
-    /// `/metrics` also has the names and labels of release 091a0e6.
-    pub legacy_metrics: bool,
 }
 
 impl AccessControl {

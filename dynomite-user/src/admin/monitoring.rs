@@ -54,8 +54,8 @@ pub fn prometheus(admin: &Admin, request: &HttpRequest) -> Handled {
         MetricsFormat::Text
     };
     admin.vitals.on_scrape();
-    let (sections, with_legacy) = (key_names::sections_for(admin, request), admin.access.rules().legacy_metrics);
-    let text = metrics::metrics(&admin.registry, &admin.identity, &admin.process(), &sections, format, with_legacy);
+    let sections = key_names::sections_for(admin, request);
+    let text = metrics::metrics(&admin.registry, &admin.identity, &admin.process(), &sections, format);
     compressed(HttpReply::new(format.content_type(), text), request)
 }
 

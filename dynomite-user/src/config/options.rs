@@ -73,9 +73,6 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "stats_legacy" Choice(StatsLegacy::NAMES), Is("local"), live stats_legacy,
                 "C Dynomite's paths that change something, such as GET /state/standby: any: from every host, local: from this machine or with admin_token, off: not at all. Paths below /v1 are not affected.",
                 |config, value| config.stats_legacy = choose(value.text(), StatsLegacy::parse, StatsLegacy::NAMES)?;
-            "legacy_metrics" Flag, Is("true"), live legacy_metrics,
-                "/metrics also has the names and labels of the first release. Set it to false unless a query needs them.",
-                |config, value| config.legacy_metrics = value.flag();
             "drain_seconds" Count(0, 3600), Is("0"), live drain_time,
                 "How long a node serves on after it was asked to stop or to leave. /readyz answers 503 meanwhile, so that load balancers send clients elsewhere.",
                 |config, value| config.drain_time = Duration::from_secs(value.number());

@@ -111,7 +111,6 @@ pub fn rules(config: &Config, host_name: &str, tls: Option<Arc<OperatorTls>>) ->
             StatsLegacy::Local => LegacyChanges::Local,
             StatsLegacy::Off => LegacyChanges::Off,
         },
-        legacy_metrics: config.legacy_metrics,
     }
 }
 

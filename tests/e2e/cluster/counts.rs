@@ -45,7 +45,7 @@ fn each_peer_is_counted_by_itself() {
 
 #[test]
 fn scrapers_can_read_what_a_cluster_says() {
-    let Some(cluster) = Cluster::start(Shape::embedded(2, 2, 1).line("legacy_metrics: false")) else { return };
+    let Some(cluster) = Cluster::start(Shape::embedded(2, 2, 1)) else { return };
     cluster.client(0).ask("SET k v");
     let metrics = cluster.members[0].node.get("/metrics");
     let samples = exposition::samples(&metrics);

@@ -127,8 +127,7 @@ fn a_full_datastore_and_a_certificate_that_expires_raise_their_alerts() {
 #[test]
 fn a_long_outage_raises_the_alerts_for_lag_room_overflow_and_doubt() {
     let directory = tempfile::tempdir().unwrap();
-    let shape =
-        quorum().line("legacy_metrics: false").line(&format!("state_directory: {}", directory.path().display()));
+    let shape = quorum().line(&format!("state_directory: {}", directory.path().display()));
     let Some(mut cluster) = Cluster::start(shape.line("log_bytes_max: 1mb").line("log_disk_bytes_max: 8mb")) else {
         return;
     };

@@ -25,7 +25,6 @@ type Case = (&'static str, &'static str, fn(&Node) -> bool);
 const CASES: &[Case] = &[
     ("stats_names", "[lb.example]", |node| node.http("GET", "/v1/hot-keys", "Host: lb.example\r\n").0 == 200),
     ("stats_legacy", "off", |node| node.http("GET", "/state/normal", "").0 == 403),
-    ("legacy_metrics", "false", |node| !node.get("/metrics").contains("dynomite_uptime_seconds")),
     ("allow_dangerous_commands", "true", |node| !said(node, "REPLICAOF 127.0.0.1 no-port").contains("drop its data")),
     ("read_consistency", "dc_quorum", |node| node.get("/v1/consistency").contains("\"read\":\"DC_QUORUM\"")),
     ("write_consistency", "dc_quorum", |node| node.get("/v1/consistency").contains("\"write\":\"DC_QUORUM\"")),

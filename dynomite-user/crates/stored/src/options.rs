@@ -12,6 +12,7 @@ const OLD_OPTIONS: &[OldOption] = &[
     OldOption { name: "stats_token_file", change: Renamed("admin_token_file") },
     OldOption { name: "fill_bytes_per_second", change: Dropped("heal_keys_per_second limits a join") },
     OldOption { name: "kernel.shortcut", change: Dropped("for the same gain, give Redis a unixsocket") },
+    OldOption { name: "legacy_metrics", change: Dropped("/metrics has only the names of docs/reference/metrics.md") },
 ];
 
 #[derive(Debug)]

@@ -30,7 +30,7 @@ fn an_old_option_is_found_behind_a_merge_key() {
 #[test]
 fn a_dropped_option_is_ignored() {
     let old = "fill_bytes_per_second: 5";
-    assert_eq!(config(old), config(""));
+    assert_eq!([config(old), config("legacy_metrics: true")], [config(""), config("")]);
     let warning =
         "line 6: directive \"fill_bytes_per_second\" no longer exists: remove it; heal_keys_per_second limits a join";
     warned(old, &[warning]);

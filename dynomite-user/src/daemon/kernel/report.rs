@@ -109,8 +109,6 @@ impl Kernel {
             "by": "busy_clients_max",
             "busy_clients_max": self.config.kernel.busy_clients_max,
             "answered_by": if path.serves(self.clock.now()) { "kernel" } else { "daemon" },
-            // Release fac568f has this field.
-            "measured": [],
         })
     }
 
@@ -190,12 +188,6 @@ impl Sections for Kernel {
             "1 if the kernel has answered a request in the last second",
             proven.path.serves(now).into(),
         );
-        // Release fac568f has these metrics, in which 0 means that nothing was measured.
-        const OBSOLETE: &str = "obsolete, and always 0";
-        for name in ["speed_percent", "cpu_percent", "latency_percent"] {
-            section.gauge(name, OBSOLETE, 0);
-        }
-        section.counter("comparisons", OBSOLETE, 0);
         for (name, value, help) in proven.path.counts().all() {
             section.event(name, help, value);
         }
@@ -204,11 +196,6 @@ impl Sections for Kernel {
             for (reason, tally) in &tallies {
                 section.counter(name, help, value(tally));
                 section.labelled("reason", reason.name());
-                // Release 091a0e6 had another name for this reason. `/info` and the legacy metrics keep it.
-                if *reason == Reason::AdoptForeign {
-                    section.detail(name, help, value(tally));
-                    section.labelled("reason", "adopt_stranger");
-                }
             }
         };
         show("verdicts", "verdicts of the kernel's programs on segments and replies", |tally| tally.times);

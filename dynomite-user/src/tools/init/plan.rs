@@ -406,7 +406,6 @@ impl Plan {
             ("dyn_seed_provider", "file_provider".to_owned()),
             ("dyn_seed_file", file("seeds")),
             ("state_directory", state.display().to_string()),
-            ("legacy_metrics", "false".to_owned()),
         ];
         if listener != host {
             lines.push(("advertise", host.clone()));

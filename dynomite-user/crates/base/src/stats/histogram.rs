@@ -326,7 +326,7 @@ impl Summary {
     }
 
     /// Approximate: each value counts as the offset of its bucket.
-    pub fn sum(&self) -> u128 {
+    fn sum(&self) -> u128 {
         OFFSETS.iter().zip(self.counts).map(|(offset, count)| u128::from(*offset) * u128::from(count)).sum()
     }
 }

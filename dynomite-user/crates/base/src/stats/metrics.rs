@@ -1,10 +1,9 @@
 //! Renders `/metrics`, in Prometheus' text format or as OpenMetrics.
 //! Owns: the names of the metrics. `/info` has a name for every number; here, stats that differ in one respect are one
 //! metric with a label. Units are seconds, bytes and ratios. A metric without data is left out, so that a scrape of an idle
-//! node stays small: `names` has the rules. `legacy` has the metrics of an earlier release.
+//! node stays small: `names` has the rules.
 //! Knows nothing of: HTTP, clocks, where the sections' numbers come from.
 
-mod legacy;
 mod names;
 
 use std::collections::HashSet;
@@ -33,17 +32,16 @@ impl MetricsFormat {
     }
 }
 
-/// The `/metrics` document. `with_legacy`: the metrics and labels of `legacy` are added.
+/// The `/metrics` document.
 pub fn metrics(
     registry: &Registry,
     identity: &NodeIdentity,
     process: &ProcessStats,
     sections: &[Section],
     format: MetricsFormat,
-    with_legacy: bool,
 ) -> String {
     let text = String::with_capacity(32 * 1024);
-    let mut out = Exposition { text, format, common_labels: Vec::new(), written: HashSet::new(), is_repeated: false };
+    let mut out = Exposition { text, format, written: HashSet::new(), is_repeated: false };
     out.head("dynomite_build_info", MetricType::Gauge, "version, datacenter and rack");
     let place = [
         ("version", &identity.version),
@@ -55,12 +53,6 @@ pub fn metrics(
     ];
     out.line("dynomite_build_info", &place.map(|(label, value)| (label, value.as_str())), 1);
     out.process(process);
-    if with_legacy {
-        // Current metrics get them too: a query that divides two metrics needs the same labels in both.
-        out.common_labels =
-            vec![("pool", &identity.pool), ("datacenter", &identity.datacenter), ("rack", &identity.rack)];
-        out.legacy(registry, identity, process, sections);
-    }
     let has_peers = sections.iter().any(|section| section.name == "peers" && !section.entries.is_empty());
     let mut current = "";
     for histogram in Histogram::ALL {
@@ -127,25 +119,22 @@ enum MetricType {
     Counter,
     Gauge,
     Histogram,
-    Summary,
 }
 
-struct Exposition<'a> {
+struct Exposition {
     text: String,
     format: MetricsFormat,
-    /// Labels of every sample that has none of the same name. Empty without the legacy metrics.
-    common_labels: Vec<(&'static str, &'a str)>,
     /// The names of the metrics so far.
     written: HashSet<String>,
-    /// The current metric was written before, so its samples are left out.
+    /// The current metric was written before, which is a bug. Its samples are left out, so that the scrape stays valid.
     is_repeated: bool,
 }
 
-impl Exposition<'_> {
+impl Exposition {
     fn head(&mut self, name: &str, kind: MetricType, help: &str) {
         self.is_repeated = !self.written.insert(name.to_owned());
+        debug_assert!(!self.is_repeated, "two metrics are called {name}");
         if self.is_repeated {
-            debug_assert!(!self.common_labels.is_empty(), "two current metrics are called {name}");
             return;
         }
         // In OpenMetrics the suffix belongs to the sample, not to the metric.
@@ -153,7 +142,7 @@ impl Exposition<'_> {
             MetricsFormat::OpenMetrics if kind == MetricType::Counter => name.trim_end_matches("_total"),
             _ => name,
         };
-        let kind = ["counter", "gauge", "histogram", "summary"][kind as usize];
+        let kind = ["counter", "gauge", "histogram"][kind as usize];
         let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}");
     }
 
@@ -162,9 +151,8 @@ impl Exposition<'_> {
             return;
         }
         self.text.push_str(name);
-        let common = self.common_labels.iter().filter(|(common, _)| labels.iter().all(|(label, _)| label != common));
         let mut before = '{';
-        for (label, value) in common.chain(labels) {
+        for (label, value) in labels {
             let _ = write!(self.text, "{before}{label}=\"{}\"", label_value(value));
             before = ',';
         }
@@ -240,8 +228,8 @@ impl Exposition<'_> {
             }
             let mut labels: Vec<(&str, &str)> =
                 entry.labels.iter().map(|(label, value)| (*label, value.as_str())).collect();
-            // A peer's datacenter and rack are shown once, except beside the legacy metrics, which all have them.
-            if Some(entry.name) != first && self.common_labels.is_empty() {
+            // A peer's datacenter and rack are shown once.
+            if Some(entry.name) != first {
                 let subject = labels.first().map_or("", |(label, _)| label);
                 labels.retain(|(label, _)| *label == subject || !super::render::adds_information(subject, label));
             }
@@ -310,7 +298,7 @@ mod tests {
     use crate::stats::render::tests::identity;
 
     fn text_of(registry: &Registry, sections: &[Section], format: MetricsFormat) -> String {
-        metrics(registry, &identity(), &ProcessStats::default(), sections, format, false)
+        metrics(registry, &identity(), &ProcessStats::default(), sections, format)
     }
 
     #[track_caller]
@@ -327,7 +315,7 @@ mod tests {
         registry.worker(0).set(Stat::server_ejected_at, 1500);
         registry.worker(0).set(Stat::compare_micros, 1_200_345);
         let mut kernel = Section::new("kernel");
-        kernel.gauge("speed_percent", "of the daemon's", 135);
+        kernel.gauge("load_percent", "of the usual load", 135);
         for (reason, count) in [("not_owner", 3), ("credit", 0)] {
             kernel.counter("passes", "requests passed, by reason", count);
             kernel.labelled("reason", reason);
@@ -344,7 +332,7 @@ mod tests {
                 "dynomite_datastore_requests_total{kind=\"read\"} 7",
                 "dynomite_datastore_ejected_timestamp_seconds 1.5",
                 "dynomite_compare_seconds_total 1.200345",
-                "dynomite_kernel_speed_ratio 1.35",
+                "dynomite_kernel_load_ratio 1.35",
                 "dynomite_kernel_passes_total{reason=\"not_owner\"} 3",
                 "dynomite_kernel_events_total{event=\"flows_adopted\"} 2",
                 "dynomite_kernel_events_total{event=\"flows_released\"} 1",
@@ -398,45 +386,6 @@ mod tests {
         let text = text_of(&Registry::new(1), &[peers], MetricsFormat::Text);
         has(&text, &["dynomite_peers_reachable{peer=\"a\",peer_rack=\"r\"} 1", "dynomite_peers_links{peer=\"a\"} 1"]);
         assert!(text.contains("dynomite_quorum_requests_total"), "there are peers");
-    }
-
-    #[test]
-    fn legacy_metrics_stand_beside_the_current_ones() {
-        let registry = Registry::new(1);
-        registry.worker(0).add(Stat::read_requests, 7);
-        registry.worker(0).add(Stat::client_requests, 9);
-        registry.worker(0).record(Histogram::latency_read, 100);
-        registry.worker(0).record(Histogram::latency_write, 900);
-        registry.worker(0).record(Histogram::cross_zone_queue_wait, 5);
-        let mut kernel = Section::new("kernel");
-        kernel.event("flows_torn", "connections reset", 2);
-        for (reason, count) in [("routed", 3), ("unsure", 0)] {
-            kernel.counter("verdicts", "by reason", count);
-            kernel.labelled("reason", reason);
-        }
-        let sections = [kernel];
-        let text = |format| metrics(&registry, &identity(), &ProcessStats::default(), &sections, format, true);
-        has(
-            &text(MetricsFormat::Text).replace("pool=\"dyn_o_mite\",datacenter=\"dc1\",rack=\"rackA\"", "PLACE"),
-            &[
-                "dynomite_client_requests_total{PLACE} 9",
-                "dynomite_datastore_read_requests_total{PLACE,datastore=\"127.0.0.1:29379\"} 7",
-                "dynomite_datastore_requests_total{PLACE,kind=\"read\"} 7",
-                "dynomite_latency_microseconds_count{PLACE} 2",
-                "dynomite_latency_microseconds_max{PLACE} 900",
-                "dynomite_late_replies_total{PLACE,from=\"datastore\"} 0",
-                "dynomite_kernel_flows_torn_total{PLACE} 2",
-                "dynomite_kernel_events_total{PLACE,event=\"flows_torn\"} 2",
-                "dynomite_kernel_verdicts_total{PLACE,reason=\"unsure\"} 0",
-                "dynomite_peers_wait_seconds_count{pool=\"dyn_o_mite\",rack=\"rackA\",datacenter=\"own\"} 1",
-            ],
-        );
-        for text in [MetricsFormat::Text, MetricsFormat::OpenMetrics].map(text) {
-            let mut seen = HashSet::new();
-            for (series, _) in text.lines().filter_map(|line| line.rsplit_once(' ')) {
-                assert!(seen.insert(series), "twice: {series}");
-            }
-        }
     }
 
     #[test]

@@ -206,7 +206,6 @@ stats! {
         fill_keys, Gauge, "keys that the datastore has while it is being filled";
         fill_keys_per_second, Gauge, "keys per second that the datastore receives while it is being filled";
         fill_seconds_left, Gauge, "estimated seconds until the datastore is filled; 0: unknown";
-        fill_bytes_received, Gauge, "always 0; dynomite_fill_keys shows the progress of a join";
         keys_warmed, Counter, "items that clients have read and this node has copied to a memcached that joins";
         foreign_keys_deleted, Counter, "keys deleted from the datastore because another node of the rack owns them";
         foreign_keys_kept, Gauge, "keys of other nodes of the rack that the last cleanup has kept, because their owners lack them";
@@ -299,7 +298,6 @@ mod tests {
         Stat::dnode_client_in_queue,
         Stat::dnode_client_in_queue_bytes,
         Stat::peer_ejects,
-        Stat::fill_bytes_received,
     ];
 
     /// Collects the sources outside this directory. Test modules are left out: reading a stat in a test does not count

@@ -152,7 +152,6 @@ pub(crate) const GAUGES_LATER: &[(Stat, &[Stat])] = &[
     (Stat::fill_keys, &[Stat::filling]),
     (Stat::fill_keys_per_second, &[Stat::filling]),
     (Stat::fill_seconds_left, &[Stat::filling]),
-    (Stat::fill_bytes_received, &[Stat::filling]),
     (Stat::datastore_own_connections, &[Stat::client_requests]),
     (Stat::foreign_keys_kept, &[Stat::foreign_keys_kept]),
 ];
