@@ -44,7 +44,7 @@ pub fn run(args: &Args) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (nodes, _datastores) = start_from_init(args, directory.path(), &["read_consistency: dc_one"])?;
     let node = &nodes[1];
-    ensure!(holds_within(TIMEOUT, || node.stat("route_on") == 1), "the fast path is off: {}", node.get("/kernel"));
+    ensure!(holds_within(TIMEOUT, || node.stat("route_on") == 1), "the fast path is off: {}", node.get("/v1/kernel"));
     let mut rows = [("on", 0, Vec::new()), ("on", 1, Vec::new()), ("off", 1, Vec::new())];
     for round in 0..args.rounds.map_or(if args.quick { 1 } else { 3 }, usize::from) {
         for step in 0..rows.len() {

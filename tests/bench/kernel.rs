@@ -52,7 +52,7 @@ pub fn run(args: &Args) -> Result<()> {
     let places: Vec<Server> = places.into_iter().map(|place| place.with_help_of(pids.clone())).collect();
     for place in &places[AUTO..=FORCED] {
         until("the fast path is on", || {
-            place.as_node().is_some_and(|node| node.get("/kernel").contains("\"on\": true"))
+            place.as_node().is_some_and(|node| node.get("/v1/kernel").contains("\"on\": true"))
         });
     }
     for (value_bytes, size) in SIZES {

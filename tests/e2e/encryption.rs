@@ -126,7 +126,7 @@ fn a_datastore_is_filled_in_a_cluster_with_tls_and_a_password() {
         until("a node is read", || node.get("/state/get_state").contains("NORMAL"));
     }
     until("the source is known to be read", || !members[1].node.get("/cluster_describe").contains("RESUMING"));
-    assert_eq!(members[1].node.get("/join"), "OK\r\n");
+    crate::assert_started(&members[1].node.post("/v1/join"));
     until("it has joined", || members[1].node.stat("fills") == 1);
     assert_eq!((empty.ask("GET k").text(), client.ask("SET l v")), ("v".to_owned(), Value::ok()));
     until("it gets writes", || empty.ask("GET l").text() == "v");
@@ -142,7 +142,7 @@ fn a_node_that_has_left_comes_back() {
     let mut cluster = start(shape, |settings, place| settings.line(&certificates.line(place)));
     let [stays, leaves] = &mut cluster.members[..] else { panic!("two members") };
     let peers = |node: &Node| ["peers_up", "peers_down"].map(|stat| node.stat(stat));
-    assert_eq!(leaves.node.get("/leave/force"), "OK\r\n");
+    crate::assert_started(&leaves.node.post("/v1/leave?when=force"));
     until("it is forgotten", || peers(&stays.node) == [0, 0]);
     leaves.node.restart();
     until("it is back", || peers(&stays.node) == [1, 0] && peers(&leaves.node) == [1, 0]);

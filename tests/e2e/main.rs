@@ -33,3 +33,9 @@ mod stats;
 mod tools;
 mod traces;
 mod unix_socket;
+
+/// Checks the reply to a request that starts a join or a departure.
+#[track_caller]
+fn assert_started(reply: &str) {
+    assert!(reply.contains(r#""started":true"#), "{reply}");
+}

@@ -31,7 +31,7 @@ pub fn check(node: &Node) {
     let mut monitor = monitor.logged_in(node.password());
     clients[1].ask("GET k");
     assert_eq!(monitor.ask("PING").text(), "PONG");
-    assert!(!node.get("/kernel").contains("MONITOR"));
+    assert!(!node.get("/v1/kernel").contains("MONITOR"));
 }
 
 #[test]

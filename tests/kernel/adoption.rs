@@ -201,10 +201,10 @@ fn clients_are_adopted_and_released_with_hardly_a_lost_segment() {
                 });
             }
             until("they are adopted", || count(&node, "flows_adopted") >= adopted + CLIENTS as u64);
-            node.get("/kernel/off");
+            node.post("/v1/kernel?mode=off");
             until("they are released", || count(&node, "flows_now") == 0);
         });
-        node.get("/kernel/on");
+        node.post("/v1/kernel?mode=on");
     }
     let adopted = count(&node, "flows_adopted");
     println!("{adopted} adoptions, {} requests, {} segments lost", asked.into_inner(), lost());

@@ -172,7 +172,7 @@ fn the_shortcut_ends_without_losing_a_reply() {
     assert!(is_ordinary(&mut blocking));
 
     let mut client = client_with_reply(&node);
-    node.get("/kernel/off");
+    node.post("/v1/kernel?mode=off");
     client.send(&words("PING"));
     assert_eq!(client.bytes(NILS.len() + 7), [NILS, b"+PONG\r\n"].concat());
     shortcuts_end();
@@ -184,7 +184,7 @@ fn a_node_that_stops_does_not_wait_for_a_client_to_read() {
     let _alone = crate::alone();
     let Some((datastore, mut node)) = node() else { return };
     let mut client = client_with_reply(&node);
-    node.get("/kernel/off");
+    node.post("/v1/kernel?mode=off");
     client.send(&words("INCR n"));
     until("it is executed", || datastore.client().ask("EXISTS n") == Value::Integer(1));
     let started = Instant::now();

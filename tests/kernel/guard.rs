@@ -572,14 +572,14 @@ fn the_guard_is_detached_when_the_node_stops() {
         assert!(count("class=\"peer\",verdict=\"pass\",reason=\"opens\"") > 0);
         assert!(count("class=\"client\",verdict=\"pass\",reason=\"opens\"") > 0);
         assert!(node.get("/info").contains("\"guard_packets_eth0_peer_drop_stranger\":"));
-        let about = node.get("/kernel");
+        let about = node.get("/v1/kernel");
         for part in ["\"xdp\": \"native\"", "there is no such interface", "\"10.78.0.2\""] {
             assert!(about.contains(part), "no {part} in {about}");
         }
         assert!(node.log().contains("guard: not at eth7: there is no such interface"), "{}", node.log());
         let said = format!("kernel: guard: {} is no member, and connects to the peer port", STRANGER[0]);
         until("the program's words are in the log", || node.log().contains(&said));
-        assert!(node.get("/kernel/off").starts_with("OK"));
+        crate::switch_kernel(&node, "off");
         cable.connect(STRANGER[0], peer_port, DROPPED).expect_err("it stays, whatever is switched off");
         ends(&mut node);
         assert!(holds_within(TIMEOUT, || !is_taken(&cable)), "the program is still there");
@@ -594,7 +594,7 @@ fn a_guard_comes_back_with_its_interface() {
     cable.near.ip(&format!("address add {}/32 dev lo", NODE[0]));
     let node = Node::start(node(&cable, "mode: auto, interface: eth0, guard: enforce"));
     let peer_port = node.peer_address();
-    let is = |text: &str| node.get("/kernel").contains(text);
+    let is = |text: &str| node.get("/v1/kernel").contains(text);
     cable.connect(STRANGER[0], peer_port, DROPPED).expect_err("a stranger");
     cable.near.ip("link set eth0 down");
     cable.near.ip("link set eth0 name eth1");

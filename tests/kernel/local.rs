@@ -20,7 +20,7 @@ const NIL: &[u8] = b"$-1\r\n";
 /// Returns a node whose replies skip TCP, or `None` after a message that this kernel cannot do that.
 pub fn node_with_local_replies(lines: &[&str]) -> Option<(Datastore, Served)> {
     let (datastore, mut node) = crate::node(&[&[LOCAL], lines].concat())?;
-    let document: serde_json::Value = serde_json::from_str(&node.get("/kernel")).expect("JSON");
+    let document: serde_json::Value = serde_json::from_str(&node.get("/v1/kernel")).expect("JSON");
     if let Some(why) = document["local"]["replies_why"].as_str() {
         assert!(why.contains("FIONREAD does not count") || why.contains("needs Linux 5.15"), "{why}");
         skip(why);
@@ -62,7 +62,7 @@ fn fionread_is_right_unless_the_operator_ignores_it() {
     client.send(&words("PING"));
     until("the reply is there", || client.stream().peek(&mut [0]).is_ok());
     assert_eq!(rustix::io::ioctl_fionread(client.stream()), Ok(b"+PONG\r\n".len() as u64));
-    let document: serde_json::Value = serde_json::from_str(&node.get("/kernel")).expect("JSON");
+    let document: serde_json::Value = serde_json::from_str(&node.get("/v1/kernel")).expect("JSON");
     assert!(document["local"]["why"].as_str().is_none_or(|why| why.contains("ignore_fionread")), "{document}");
 }
 
@@ -91,7 +91,7 @@ fn only_nonblocking_sockets_of_this_nodes_clients_are_changed() {
 
     let mut client = Client::connect_nonblocking(node.address());
     ask_until(&node, &mut client, "GET a", "local_routed");
-    node.get("/kernel/off");
+    node.post("/v1/kernel?mode=off");
     ask_until(&node, &mut client, "GET a", "local_removed");
 }
 

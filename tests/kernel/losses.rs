@@ -86,9 +86,9 @@ fn flows_that_stand_still_while_others_move_end_the_fast_path() {
         assert!(matches!(client.reply(), Value::Error(_)));
     }
     until("the fast path is off", || count(&node, "route_on") == 0);
-    assert!(node.get("/kernel").contains("stood still"));
+    assert!(node.get("/v1/kernel").contains("stood still"));
     others.iter_mut().for_each(|other| assert_eq!(other.ask("GET nothing-here"), Value::Null));
-    node.get("/kernel/on");
+    node.post("/v1/kernel?mode=on");
     until("the fast path is on again", || count(&node, "route_on") == 1);
     adopted(&node);
 }

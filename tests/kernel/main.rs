@@ -191,3 +191,10 @@ fn taken_in(node: &Node, mut client: Client, request: &str, reply: &str) -> Clie
     });
     client
 }
+
+/// Switches the fast path `on` or `off`, which must succeed.
+#[track_caller]
+fn switch_kernel(node: &Node, mode: &str) {
+    let reply = node.post(&format!("/v1/kernel?mode={mode}"));
+    assert!(reply.contains("\"route\": {"), "{reply}");
+}

@@ -224,7 +224,11 @@ fn check(kind: Kind, nodes: &[&Node], clients: usize, seconds: u64, disturb: imp
 /// Everything that an operator may do at any time, repeated.
 fn switch(node: &Node, is_over: &AtomicBool) {
     while !is_over.load(Ordering::Relaxed) {
-        for path in ["/kernel/off", "/kernel/on", "/set_consistency/read/dc_quorum", "/set_consistency/read/dc_one"] {
+        for mode in ["off", "on"] {
+            crate::switch_kernel(node, mode);
+            std::thread::sleep(Duration::from_millis(70));
+        }
+        for path in ["/set_consistency/read/dc_quorum", "/set_consistency/read/dc_one"] {
             assert!(node.get(path).starts_with("OK"), "{path}");
             std::thread::sleep(Duration::from_millis(70));
         }

@@ -218,7 +218,7 @@ impl Scene {
             read();
             verdicts(&self.node, "routed") > routed
         });
-        self.node.get("/kernel/off");
+        self.node.post("/v1/kernel?mode=off");
         until("the client is released", || {
             read();
             count(&self.node, "flows_now") == 0

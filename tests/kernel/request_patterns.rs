@@ -177,12 +177,12 @@ fn a_node_shows_whether_the_kernel_answers() {
     let mut becomes = |way: &str| {
         until(&format!("the {way} is shown"), || {
             assert_eq!(client.ask("GET nothing"), Value::Null);
-            let is_shown = node.get("/kernel").contains(&format!("\"answered_by\": \"{way}\""));
+            let is_shown = node.get("/v1/kernel").contains(&format!("\"answered_by\": \"{way}\""));
             is_shown && count(&node, "serves") == u64::from(way == "kernel")
         });
     };
     becomes("kernel");
-    assert!(node.get("/kernel/off").starts_with("OK"));
+    crate::switch_kernel(&node, "off");
     becomes("daemon");
 }
 
@@ -263,7 +263,7 @@ fn switching_off_releases_every_client_without_errors() {
     let _alone = crate::alone();
     let Some((_datastore, node)) = node(&[]) else { return };
     let mut clients: Vec<_> = (0..20).map(|_| adopted(&node)).collect();
-    assert!(node.get("/kernel/off").starts_with("OK"));
+    crate::switch_kernel(&node, "off");
     let routed = verdicts(&node, "routed");
     for client in &mut clients {
         assert_eq!(client.ask("GET k"), Value::Null);
@@ -273,8 +273,8 @@ fn switching_off_releases_every_client_without_errors() {
     for client in &mut clients {
         assert_eq!(client.ask("GET k"), Value::Null);
     }
-    assert!(node.get("/kernel").contains("switched off"));
-    assert!(node.get("/kernel/on").starts_with("OK"));
+    assert!(node.get("/v1/kernel").contains("switched off"));
+    crate::switch_kernel(&node, "on");
     adopted(&node);
 }
 

@@ -69,7 +69,7 @@ fn check_forty(kind: Kind, options: &[&str], flows: u64, request: &str, reply: &
     let node = Served::by(Node::start(NodeOptions::before(&datastore).line(crate::FORCED)));
     // Two workers, each with a connection that its clients share; memcached reserves five for its one thread.
     assert_eq!(count(&node, "flows_max"), flows, "{}", node.log());
-    assert!(node.get("/kernel").contains("connections that the datastore takes"), "{}", node.get("/kernel"));
+    assert!(node.get("/v1/kernel").contains("connections that the datastore takes"), "{}", node.get("/v1/kernel"));
     let mut clients: Vec<Client> = (0..80).map(|_| node.client()).collect();
     for client in clients.iter_mut().chain([&mut datastore.client()]) {
         for _ in 0..20 {

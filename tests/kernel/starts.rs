@@ -65,9 +65,9 @@ fn a_second_node_takes_over() {
     adopted(&second);
 
     let third = node();
-    until("the third says who has it", || third.get("/kernel").contains(&taken(second.process().pid())));
+    until("the third says who has it", || third.get("/v1/kernel").contains(&taken(second.process().pid())));
     second.kill();
-    third.get("/kernel/on");
+    third.post("/v1/kernel?mode=on");
     until("the third has taken over", || count(&third, "route_on") == 1);
     adopted(&third);
 }
@@ -112,6 +112,6 @@ fn a_failed_self_test_is_repeated() {
     until("it says why", || node.log().lines().any(says_why));
     allow_ports("32768 60999");
     until("it serves", || node.serves());
-    node.get("/kernel/on");
+    node.post("/v1/kernel?mode=on");
     until("the fast path is on", || count(&node, "route_on") == 1);
 }

@@ -44,7 +44,7 @@ fn the_habits_of_clients_are_named() {
     client.ask("HELLO 3");
     assert_eq!(client.ask("CLIENT TRACKING ON"), Value::ok());
     check(&node, client, &["GET app:1"], "connection_state");
-    node.get("/kernel/off");
+    node.post("/v1/kernel?mode=off");
     check(&node, client, &["GET app:1"], "off");
     let document: serde_json::Value = serde_json::from_str(&node.get("/v1/kernel")).expect("JSON");
     assert_eq!(document["usage"]["requests"], node.stat("client_requests"));

@@ -2,7 +2,6 @@
 //! Owns: the bodies, which operators' tools match on. Knows nothing of: HTTP, and which path leads here.
 
 use dynomite_base::stats::render;
-use dynomite_replication::commands::CleanupScope;
 use dynomite_ring::{ConsistencyLevel, NodeState};
 use dynomite_state::{ClusterView, NodeView, PeerVerb, Switches};
 
@@ -59,13 +58,6 @@ pub fn timeout_factor(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial>
 
 pub fn state(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
     text(format!("State: {}\n", admin.control.node.state()))
-}
-
-pub fn kernel(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
-    json(match &admin.kernel {
-        Some(kernel) => kernel.describe(),
-        None => "{\"mode\":\"off\",\"reason\":\"this node runs without the fast path\"}\n".to_owned(),
-    })
 }
 
 pub fn cluster(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
@@ -198,51 +190,6 @@ pub fn find_peers(admin: &Admin, name: &str) -> Result<Vec<String>, AccessDenial
     all.iter().take(PEERS_LISTED_MAX).for_each(|address| known = format!("{known} {address}"));
     let more = if all.len() > PEERS_LISTED_MAX { " and others: see /cluster_describe" } else { "" };
     Err(AccessDenial::Unknown(format!("{} is none of the {} peers:{known}{more}", routes::shown(name), all.len())))
-}
-
-pub fn join(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
-    let started = match &admin.join {
-        None => Err("this node has no datastore to fill".to_owned()),
-        Some(join) => join.clone().start(),
-    };
-    started.map_err(AccessDenial::Impossible)?;
-    text(OK)
-}
-
-pub fn clean_up(admin: &Admin, _: &str) -> Result<HttpReply, AccessDenial> {
-    let started = match &admin.join {
-        None => Err("this node has no cluster".to_owned()),
-        Some(join) => join.clone().clean_up(CleanupScope::Copies),
-    };
-    started.map_err(AccessDenial::Impossible)?;
-    text(OK)
-}
-
-pub fn leave(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
-    let is_forced = match argument {
-        "now" => false,
-        "force" => true,
-        _ => return Err(AccessDenial::Argument),
-    };
-    admin.service.iter().filter(|_| !is_forced).for_each(|service| service.await_clients());
-    let left =
-        admin.join.clone().map_or_else(|| Err("this node has no cluster".to_owned()), |join| join.leave(is_forced));
-    left.map_err(AccessDenial::Impossible)?;
-    text(OK)
-}
-
-pub fn switch_kernel(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
-    let on = match argument {
-        "on" => true,
-        "off" => false,
-        _ => return Err(AccessDenial::Argument),
-    };
-    let switched = match &admin.kernel {
-        None => Err("this node runs without the fast path".to_owned()),
-        Some(kernel) => kernel.switch(on),
-    };
-    switched.map_err(AccessDenial::Impossible)?;
-    text(OK)
 }
 
 pub fn number(text: &str) -> Result<u64, AccessDenial> {

@@ -18,7 +18,7 @@ pub use self::members::{clean_up, introduce, leave, readmit, relocate, remove, r
 use super::actions::{find_peers, number};
 use super::request::HttpRequest;
 use super::routes::{AccessDenial, Awaited, Handled, HttpReply, JSON};
-use super::{Admin, ComparisonJob, RackName, Service, actions, api};
+use super::{Admin, ComparisonJob, RackName, Service, api};
 
 fn done(document: impl serde::Serialize) -> Handled {
     Ok(HttpReply::json(&document))
@@ -327,11 +327,20 @@ pub fn set_log_level(admin: &Admin, request: &HttpRequest) -> Handled {
 }
 
 pub fn kernel(admin: &Admin, _: &HttpRequest) -> Handled {
-    actions::kernel(admin, "")
+    let document = match &admin.kernel {
+        Some(kernel) => kernel.describe(),
+        None => "{\"mode\":\"off\",\"reason\":\"this node runs without the fast path\"}\n".to_owned(),
+    };
+    Ok(HttpReply::new(JSON, document))
 }
 
 pub fn set_kernel(admin: &Admin, request: &HttpRequest) -> Handled {
-    actions::switch_kernel(admin, &required(request, "mode")?.to_ascii_lowercase())?;
+    let on = is_on(required(request, "mode")?);
+    let switched = match &admin.kernel {
+        None => Err("this node runs without the fast path".to_owned()),
+        Some(kernel) => kernel.switch(on),
+    };
+    switched.map_err(AccessDenial::Impossible)?;
     kernel(admin, request)
 }
 

@@ -90,7 +90,7 @@ fn a_node_leaves_and_may_come_back() {
     assert_eq!(cluster.client(0).ask("SET k v"), Value::ok());
     let (others, leaving) = cluster.members.split_at_mut(2);
     let leaving = &mut leaving[0].node;
-    assert_eq!(leaving.get("/leave/now"), "OK\r\n");
+    crate::assert_started(&leaving.post("/v1/leave?when=now"));
     assert_eq!(leaving.get("/state/get_state"), "State: LEFT\n");
     until("the others have two members", || others.iter().all(|member| seen(&member.node) == (2, 1)));
     // It serves its clients from the other racks until it is stopped.
@@ -109,7 +109,7 @@ fn a_node_that_returns_right_after_it_has_left_waits_for_no_gossip_interval() {
     let shape = Shape::embedded(1, 3, 1).line("enable_gossip: true").line("gos_interval: 600000");
     let mut cluster = Cluster::start(shape).expect("embedded datastores are always there");
     let (others, leaving) = cluster.members.split_at_mut(2);
-    assert_eq!(leaving[0].node.get("/leave/now"), "OK\r\n");
+    crate::assert_started(&leaving[0].node.post("/v1/leave?when=now"));
     until("the others have two members", || others.iter().all(|member| seen(&member.node) == (2, 1)));
     leaving[0].node.restart();
     until("it is back", || others.iter().all(|member| seen(&member.node) == (3, 2)));
@@ -122,7 +122,7 @@ fn a_leaving_node_serves_until_the_others_have_their_data() {
     assert_eq!(leaving.client().ask("SET k v"), Value::ok());
     other.get("/state/resuming");
     until("it knows that the other one copies", || leaving.get("/cluster_describe").contains("RESUMING"));
-    assert_eq!(leaving.get("/leave/now"), "OK\r\n");
+    crate::assert_started(&leaving.post("/v1/leave?when=now"));
     until("the other one knows it", || other.get("/cluster_describe").contains("LEAVING"));
     assert!(leaving.get("/metrics").contains("state=\"LEAVING\"} 1"));
     assert_eq!(other.client().ask("GET k").text(), "v");
@@ -150,8 +150,8 @@ fn a_node_with_another_token_is_followed() {
 fn a_node_whose_neighbours_lack_its_keys_leaves_only_by_force() {
     let cluster = Cluster::start(Shape::embedded(1, 1, 2).line("enable_gossip: true")).expect("embedded datastores");
     let node = &cluster.members[0].node;
-    assert!(node.get("/leave/now").contains("would get the range of this node without its keys"));
-    assert_eq!(node.get("/leave/force"), "OK\r\n");
+    assert!(node.post("/v1/leave?when=now").contains("would get the range of this node without its keys"));
+    crate::assert_started(&node.post("/v1/leave?when=force"));
     until("the other one is alone", || seen(&cluster.members[1].node) == (1, 0));
 }
 

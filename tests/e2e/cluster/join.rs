@@ -61,8 +61,8 @@ fn check_filling(cluster: &mut Cluster, emptied: usize) {
     let all: Vec<usize> = (0..cluster.members.len()).collect();
     under_load(cluster, &all, emptied, |cluster| {
         let joining = &cluster.members[emptied].node;
-        assert_eq!(joining.get("/join"), "OK\r\n");
-        assert!(joining.get("/join").contains("being filled already"));
+        crate::assert_started(&joining.post("/v1/join"));
+        assert!(joining.post("/v1/join").contains("being filled already"));
         until("it is not read", || joining.get("/state/get_state") == "State: RESUMING\n");
         let has_joined = holds_within(Duration::from_secs(30), || is_normal(joining) && joining.stat("filling") == 0);
         assert!(has_joined, "{}", joining.log());
@@ -79,7 +79,7 @@ fn filling_goes_on_after_a_kill() {
     let Some(mut cluster) = slow_cluster(3) else { return };
     under_load(&mut cluster, &[1], 2, |cluster| {
         let [first, _, joining] = &mut cluster.members[..] else { panic!("three members") };
-        assert_eq!(joining.node.get("/join"), "OK\r\n");
+        crate::assert_started(&joining.node.post("/v1/join"));
         until("it copies", || joining.node.stat("keys_healed") > 0);
         first.node.kill();
         first.datastore.as_mut().expect("it has one").kill();
@@ -125,7 +125,7 @@ fn a_datastore_is_filled_through_the_nodes() {
     }
     until("both get writes", || empty.ask("DBSIZE") == Value::Integer(20));
     assert_eq!(empty.ask("FLUSHALL"), Value::ok());
-    assert_eq!(joining.node.get("/join"), "OK\r\n");
+    crate::assert_started(&joining.node.post("/v1/join"));
     let has_joined = holds_within(Duration::from_secs(30), || joining.node.stat("fills") == 1);
     assert!(has_joined, "{}\n{}", joining.node.log(), cluster.members[0].node.log());
     assert_eq!(empty.ask("GET large:7").text(), large);
@@ -144,7 +144,7 @@ fn of_two_nodes_that_join_at_once_one_keeps_its_data() {
     }
     thread::scope(|scope| {
         for member in &cluster.members {
-            scope.spawn(|| assert_eq!(member.node.get("/join"), "OK\r\n"));
+            scope.spawn(|| crate::assert_started(&member.node.post("/v1/join")));
         }
     });
     for member in &cluster.members {
@@ -162,7 +162,7 @@ fn a_node_that_cannot_be_filled_serves_on() {
     assert_eq!(cluster.client(1).ask("SET k v"), Value::ok());
     cluster.members[0].node.get("/state/standby");
     until("the state of the source is known", || joining.get("/cluster_describe").contains("STANDBY"));
-    assert_eq!(joining.get("/join"), "OK\r\n");
+    crate::assert_started(&joining.post("/v1/join"));
     until("the reason is in the log", || joining.log().contains("the node stays as it is"));
     assert!(joining.log().contains("no replica can be the source"), "{}", joining.log());
     until_job(joining, "join", "failed");
@@ -172,7 +172,7 @@ fn a_node_that_cannot_be_filled_serves_on() {
 #[test]
 fn only_redis_behind_a_node_that_gossips_can_be_filled() {
     let node = Node::start(NodeOptions::embedded(dynomite_tests::datastore::Kind::Redis));
-    assert!(node.get("/join").starts_with("refused: only a Redis datastore"));
+    assert!(node.post("/v1/join").starts_with(r#"{"error":"only a Redis datastore"#));
     assert!(is_normal(&node));
 }
 
@@ -219,7 +219,7 @@ fn memcached_is_warmed_by_reads() {
     for key in ["k0", "k1", "unread"] {
         assert_eq!(datastores[0].memcache(&format!("set {key} 7 900 1\r\n5")), "STORED\r\n");
     }
-    assert_eq!(joining.get("/join"), "OK\r\n");
+    crate::assert_started(&joining.post("/v1/join"));
     until("it is not read", || !is_normal(joining));
     for member in [0, 1] {
         let (line, item) = (format!("get k{member}"), format!("VALUE k{member} 7 1\r\n5\r\nEND\r\n"));

@@ -39,7 +39,7 @@ fn a_node_with_the_only_copy_of_writes_leaves_when_its_replica_has_them() {
     let leaving = &cluster.members[0].node;
     until("it is alone", || leaving.stat("peers_down") == 1 && has_state(leaving, "NORMAL"));
     set_keys(leaving);
-    assert_eq!(leaving.get("/leave/now"), "OK\r\n");
+    crate::assert_started(&leaving.post("/v1/leave?when=now"));
     assert!(has_state(leaving, "LEAVING"));
     cluster.members[1].node.restart();
     until_has_keys(&cluster, 1);
@@ -50,7 +50,7 @@ fn a_node_with_the_only_copy_of_writes_leaves_when_its_replica_has_them() {
 fn a_node_that_has_left_acknowledges_no_write_that_its_neighbour_would_miss() {
     let Some(cluster) = Cluster::start(gossiping(Shape::redis(1, 2, 2))) else { return };
     let leaving = &cluster.members[0].node;
-    assert_eq!(leaving.get("/leave/now"), "OK\r\n");
+    crate::assert_started(&leaving.post("/v1/leave?when=now"));
     let mut client = leaving.client();
     until("it refuses keys", || client.ask("SET k v").text().contains("no member of the ring"));
     assert!(has_state(leaving, "LEFT"));
@@ -62,7 +62,7 @@ fn a_node_that_had_left_copies_its_keys() {
     let Some(mut cluster) = Cluster::start(gossiping(Shape::redis(1, 2, 1))) else { return };
     // An empty datastore is compared in any case.
     assert_eq!(cluster.datastores()[1].ask("SET k:0 v"), Value::ok());
-    assert_eq!(cluster.members[1].node.get("/leave/force"), "OK\r\n");
+    crate::assert_started(&cluster.members[1].node.post("/v1/leave?when=force"));
     let stays = &cluster.members[0].node;
     until("it has left", || stays.get("/cluster_describe").matches("\"token\"").count() == 1);
     set_keys(stays);

@@ -67,7 +67,7 @@ fn check_restarts(xdp: &str) {
         for _ in 0..2 {
             node.replace().expect("another process serves");
             until("the program of the successor drops", || dropped(&node) > 0);
-            assert!(node.get("/kernel").contains(&format!("\"xdp\": \"{xdp}\"")), "{}", node.get("/kernel"));
+            assert!(node.get("/v1/kernel").contains(&format!("\"xdp\": \"{xdp}\"")), "{}", node.get("/v1/kernel"));
         }
     });
     assert_eq!(connected.into_inner(), 0, "connections of a non-member");
@@ -94,7 +94,7 @@ fn a_restart_changes_the_guard_while_the_old_process_has_clients() {
     cable.connect(STRANGER[0], node.peer_address(), TIMEOUT).expect("the guard only observes");
     // A link keeps its mode, so this successor waits for the interface like one that was given no link.
     restart_with(&mut node, &format!("{ENFORCE}, xdp: generic"));
-    until("the mode has changed", || node.get("/kernel").contains("\"xdp\": \"generic\""));
+    until("the mode has changed", || node.get("/v1/kernel").contains("\"xdp\": \"generic\""));
     cable.connect(STRANGER[0], node.peer_address(), DROPPED).expect_err("the guard enforces");
     restart_with(&mut node, "mode: off");
     until("the program is detached", || !is_taken(&cable));
@@ -119,7 +119,7 @@ fn a_member_without_an_address_does_not_open_the_port() {
     let mut settings = node(&cable, ENFORCE);
     settings.lines[0].push_str(&format!("\n  - member.invalid:{PEER_PORT}:localrack3:localdc:0"));
     let node = Node::start(settings);
-    assert!(node.get("/kernel").contains("\"members_known\": false"));
+    assert!(node.get("/v1/kernel").contains("\"members_known\": false"));
     connect_member(&cable, &node);
     cable.connect(STRANGER[0], node.peer_address(), DROPPED).expect_err("a stranger is not");
 }

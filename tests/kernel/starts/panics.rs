@@ -27,7 +27,7 @@ fn with_panic_on_warn(value: &str, test: impl FnOnce(NodeOptions, &Path)) {
 }
 
 fn route(node: &Node) -> serde_json::Value {
-    serde_json::from_str::<serde_json::Value>(&node.get("/kernel")).expect("JSON")["route"].take()
+    serde_json::from_str::<serde_json::Value>(&node.get("/v1/kernel")).expect("JSON")["route"].take()
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn auto_stays_off_and_says_why() {
         let node = Node::start(settings.line(AUTO));
         assert_eq!(route(&node)["why"], PANICS);
         assert!(node.log().contains(&format!("fast path: off, {PANICS}\n")), "{}", node.log());
-        assert!(node.get("/kernel/on").contains(PANICS));
+        assert!(node.post("/v1/kernel?mode=on").contains(PANICS));
         let conf = node.write_configuration();
         let check = Command::new(&node.settings.program).args(["kernel-check", "-c"]).arg(conf).output();
         let said = String::from_utf8(check.expect("started").stdout).expect("UTF-8");

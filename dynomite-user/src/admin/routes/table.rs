@@ -305,10 +305,5 @@ pub static ROUTES: &[HttpRoute] = &[
     legacy_change("/peer", "<up|down|reset>/<name|all>", "as /v1/peers", actions::peer),
     legacy_read("/state/get_state", "as /v1/state", actions::state),
     legacy_change("/state", "<standby|writes_only|resuming|normal>", "as /v1/state", actions::set_state),
-    legacy_change("/join", "", "as /v1/join", actions::join),
-    legacy_change("/cleanup", "", "as /v1/cleanup", actions::clean_up),
-    legacy_change("/leave", "<now|force>", "as /v1/leave", actions::leave),
     legacy_change("/read_repairs", "<enable|disable>", "as /v1/read-repairs", actions::read_repairs),
-    legacy_read("/kernel", "as /v1/kernel", actions::kernel),
-    legacy_change("/kernel", "<on|off>", "as /v1/kernel", actions::switch_kernel),
 ];

@@ -87,7 +87,12 @@ fn an_unknown_route_is_answered_with_the_valid_ones() {
     refused("GET", "/v1/nosuch", 404, "there is no '/v1/nosuch'");
     refused("GET", "/state/sleep", 400, "'/state/sleep' is not /state/<standby|writes_only|resuming|normal>\r\n");
     refused("GET", "/state", 400, "'/state' is not /state/<standby|");
-    refused("GET", "/kernel/off", 409, "this node runs without the fast path");
+    for path in ["/join", "/cleanup", "/leave/force", "/kernel", "/kernel/off"] {
+        refused("GET", path, 404, "\n/set_consistency/<read|write>/<dc_one|");
+    }
+    refused("POST", "/v1/kernel?mode=maybe", 400, "on|off");
+    refused("POST", "/v1/leave?when=soon", 400, "now|force");
+    refused("POST", "/v1/kernel?mode=off", 409, "this node runs without the fast path");
     refused("POST", "/info", 405, "'POST' is not for /info: use GET, HEAD\r\n");
     refused("HEAD", "/state/standby", 405, "use GET, POST");
     refused("DELETE", "/v1/state", 405, "'DELETE' is not for /v1/state: use GET, HEAD, POST");

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::{done, required};
 use crate::admin::request::HttpRequest;
 use crate::admin::routes::{AccessDenial, Awaited, Handled};
-use crate::admin::{Admin, actions, api};
+use crate::admin::{Admin, api};
 
 pub(super) fn members(admin: &Admin) -> Result<Arc<MemberJobs>, AccessDenial> {
     admin.join.clone().ok_or_else(|| AccessDenial::Impossible("this node has no cluster".to_owned()))
@@ -85,7 +85,9 @@ pub fn clean_up(admin: &Admin, request: &HttpRequest) -> Handled {
 }
 
 pub fn leave(admin: &Admin, request: &HttpRequest) -> Handled {
-    actions::leave(admin, &required(request, "when")?.to_ascii_lowercase())?;
+    let is_forced = required(request, "when")?.eq_ignore_ascii_case("force");
+    admin.service.iter().filter(|_| !is_forced).for_each(|service| service.await_clients());
+    members(admin)?.leave(is_forced).map_err(AccessDenial::Impossible)?;
     done(
         json!({ "started": true, "state": admin.control.node.state().name(), "next": "stop this node when its state is LEFT" }),
     )

@@ -30,7 +30,7 @@ impl Kernel {
         }
     }
 
-    /// Returns its part of the document at `/kernel`.
+    /// Returns its part of the document at `/v1/kernel`.
     pub(super) fn describe_local(&self, state: &KernelState) -> serde_json::Value {
         let (requests, replies) = self.why_not_local(state);
         json!({

@@ -112,7 +112,7 @@ impl Kernel {
         })
     }
 
-    /// Returns the document at `/kernel`.
+    /// Returns the document at `/v1/kernel`.
     pub(super) fn document(&self) -> String {
         let state = self.state();
         let route = self.why_off(&state);

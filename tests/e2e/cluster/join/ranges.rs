@@ -37,7 +37,7 @@ fn a_rack_is_divided_while_clients_write() {
     let count = |datastore: &mut Client| datastore.ask("DBSIZE").text().parse::<u64>().expect("a number");
     until("each key is in one place of the rack", || {
         // Nothing is deleted before this node knows that the other one is NORMAL.
-        cluster.members[0].node.get("/cleanup");
+        cluster.members[0].node.post("/v1/cleanup");
         count(&mut first) + count(&mut second) == count(&mut whole)
     });
     assert!(count(&mut first) > 800 && count(&mut second) > 800);
