@@ -9,8 +9,12 @@ use anyhow::{Context, Result};
 use crate::{faults, shell};
 
 /// The commits of the releases, newest first, each with the option of the fault suite that takes its daemon.
-const RELEASES: &[(&str, &str)] =
-    &[("e0eb0cac", "--previous"), ("e4cfc3c5", "--previous"), ("fac568f", "--previous-plain")];
+const RELEASES: &[(&str, &str)] = &[
+    ("4144685a", "--previous"),
+    ("e0eb0cac", "--previous"),
+    ("e4cfc3c5", "--previous"),
+    ("fac568f", "--previous-plain"),
+];
 
 #[derive(clap::Args)]
 #[command(disable_help_flag = true)]
