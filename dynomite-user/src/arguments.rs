@@ -107,6 +107,9 @@ pub enum CliCommand {
     /// Show which parts of the fast path this machine's kernel supports, and why others are not available
     #[command(disable_help_flag = true)]
     KernelCheck,
+    /// Serve as the datastore of -c, in memory, for trying out a node without Redis or memcached
+    #[command(disable_help_flag = true)]
+    Datastore,
     /// Ask a running node, or change it, at the stats port of -c, or of -a and -s; alone: list the commands
     #[command(disable_help_flag = true)]
     Admin {

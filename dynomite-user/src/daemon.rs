@@ -12,7 +12,7 @@ mod datastore_commands;
 mod datastore_name;
 pub(crate) mod departure;
 mod duplicate_file;
-mod embedded_server;
+pub mod embedded_server;
 mod flow_budget;
 mod former_members;
 mod guard;

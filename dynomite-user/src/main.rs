@@ -63,6 +63,7 @@ fn main() -> ExitCode {
         _ if arguments.test_conf => test_conf(&arguments),
         Some(CliCommand::Hash { keys }) => or_say(hash(&arguments, keys)),
         Some(CliCommand::KernelCheck) => or_say(kernel_check(&arguments)),
+        Some(CliCommand::Datastore) => or_say(datastore(&arguments)),
         Some(CliCommand::Admin { words, json, all, force }) => or_say(operator::admin(
             &arguments,
             words,
@@ -295,11 +296,26 @@ fn kernel_check(arguments: &CommandLine) -> anyhow::Result<ExitCode> {
     Ok(if all_can { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn run(arguments: &CommandLine) -> anyhow::Result<ExitCode> {
-    let log = Log::install(arguments.verbosity, arguments.output.as_deref()).with_context(|| {
+fn install_log(arguments: &CommandLine) -> anyhow::Result<Log> {
+    Log::install(arguments.verbosity, arguments.output.as_deref()).with_context(|| {
         let file = arguments.output.as_deref().unwrap_or(Path::new("stderr"));
         format!("opening log file '{}' failed", file.display())
-    })?;
+    })
+}
+
+fn datastore(arguments: &CommandLine) -> anyhow::Result<ExitCode> {
+    let _log = install_log(arguments)?;
+    let path = arguments.conf_file();
+    let (loaded, problems) = examine(arguments, &path, false);
+    if !problems.is_empty() {
+        return Ok(cannot_start(arguments, &Invalid { path, problems }));
+    }
+    raise_descriptor_limit();
+    match daemon::embedded_server::serve(&loaded.config)? {}
+}
+
+fn run(arguments: &CommandLine) -> anyhow::Result<ExitCode> {
+    let log = install_log(arguments)?;
     let path = arguments.conf_file();
     // Names of seeds are looked up while the node runs.
     let (loaded, problems) = examine(arguments, &path, false);

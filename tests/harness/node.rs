@@ -9,7 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use crate::address::{CLIENT_PORT, Host, PEER_PORT, STATS_PORT};
+use crate::address::{CLIENT_PORT, DATASTORE_PORT, Host, PEER_PORT, STATS_PORT};
 use crate::client::Client;
 use crate::datastore::{Datastore, Kind};
 use crate::init_cluster::{INIT_PEER_PORT, InitFiles};
@@ -165,6 +165,16 @@ impl Node {
     #[track_caller]
     pub fn before(datastore: &Datastore) -> Node {
         Node::start(NodeOptions::before(datastore))
+    }
+
+    /// Starts `dynomite datastore` for a node with these settings. Returns that process, and the settings of the node.
+    #[track_caller]
+    pub fn built_in_datastore(settings: NodeOptions) -> (Node, NodeOptions) {
+        let address = settings.host.port(DATASTORE_PORT);
+        let settings = NodeOptions { server: format!("{address}:1"), embedded: false, ..settings };
+        let datastore = Node::start_unchecked(NodeOptions { options: vec!["datastore".into()], ..settings.clone() });
+        until("the datastore answers", || Client::try_connect(address).is_ok());
+        (datastore, settings)
     }
 
     /// Restarts it with the current `settings`.

@@ -6,7 +6,7 @@ use std::process::Command;
 use dynomite_tests::address::CLIENT_PORT;
 use dynomite_tests::node::{dynomite, serves};
 use dynomite_tests::process::Process;
-use dynomite_tests::{Datastore, Kind, NodeOptions, need, until};
+use dynomite_tests::{Datastore, Kind, Node, NodeOptions, Value, need, until};
 
 /// Hides the directories that exist among the arguments before `--`, and runs the rest with an empty environment.
 const HIDE: &str = r#"while [ "$1" != -- ]; do [ ! -d "$1" ] || mount -t tmpfs hidden "$1"; shift; done; shift
@@ -32,4 +32,17 @@ fn the_fast_path_needs_no_file_of_the_checkout() {
         assert!(process.ended().is_none(), "{}", process.log());
         process.log().contains("fast path: on, ") && serves(settings.host.port(CLIENT_PORT), Kind::Redis)
     });
+}
+
+/// A machine without Redis sees the fast path at work, too.
+#[test]
+fn the_kernel_serves_the_reads_of_the_built_in_datastore() {
+    let (_alone, Some(_)) = (crate::alone(), crate::cgroup()) else { return };
+    let (_datastore, settings) = Node::built_in_datastore(NodeOptions::embedded(Kind::Redis).line(crate::FORCED));
+    let node = Node::start(settings);
+    let mut client = crate::adopted(&node);
+    assert_eq!(client.ask("SET k v"), Value::ok());
+    let before = crate::verdicts(&node, "routed");
+    (0..100).for_each(|_| assert_eq!(client.ask("GET k"), Value::bulk("v")));
+    assert!(crate::verdicts(&node, "routed") >= before + 90);
 }

@@ -39,6 +39,13 @@ pub fn demo(features: &[&str]) -> Result<PathBuf> {
     Ok(shell::target().join(DEMO).join("dynomite"))
 }
 
+/// Returns the daemon that was built last, in any profile of `run`.
+pub fn newest_daemon() -> Option<PathBuf> {
+    let daemons = [DEMO, "debug", "release"].map(|directory| shell::target().join(directory).join("dynomite"));
+    let built = daemons.into_iter().filter_map(|daemon| Some((daemon.metadata().ok()?.modified().ok()?, daemon)));
+    built.max().map(|(_, daemon)| daemon)
+}
+
 /// Returns the cargo command that applies `verb` to the daemon of `demo`.
 pub fn demo_command(verb: &str, features: &[&str]) -> Command {
     let mut command = shell::cargo();

@@ -19,6 +19,7 @@ mod fuzz;
 mod kernels;
 mod lint;
 mod pool;
+mod reads;
 mod run;
 mod setup;
 mod shell;
@@ -36,6 +37,8 @@ use clap::Parser;
 enum Task {
     /// Start one node in front of one datastore and print how to connect to it
     Run(run::Args),
+    /// Send reads to the node of `run`, and print how many of them the kernel has served
+    Reads(reads::Args),
     /// Start a whole cluster on loopback addresses and print its ring
     Cluster(cluster::Args),
     /// Build the daemon, optimized
@@ -80,6 +83,7 @@ enum Task {
 fn main() -> ExitCode {
     let result = match Task::parse() {
         Task::Run(args) => run::run(args),
+        Task::Reads(args) => reads::run(args),
         Task::Cluster(args) => cluster::run(args),
         Task::Build(args) => build::run(args),
         Task::Dist(args) => dist::run(args),

@@ -1,17 +1,19 @@
 //! `cargo xtask run`: starts one node in front of one datastore, ready to use. Ctrl-C stops everything that it started.
 
-mod fast_path;
+pub mod fast_path;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 
 use crate::children::{Children, Woken};
 use crate::pool::{ListenAddress, Pool};
 use crate::{build, shell};
+
+pub const DEFAULT_CONF: &str = "conf/dynomite.yml";
 
 /// Time limit for a program to accept connections.
 const START_LIMIT: Duration = Duration::from_secs(20);
@@ -19,7 +21,7 @@ const START_LIMIT: Duration = Duration::from_secs(20);
 #[derive(clap::Args)]
 pub struct Args {
     /// The node's configuration
-    #[arg(long, default_value = "conf/dynomite.yml")]
+    #[arg(long, default_value = DEFAULT_CONF)]
     conf: PathBuf,
     /// Build with debug assertions
     #[arg(long)]
@@ -30,7 +32,7 @@ pub struct Args {
     /// Build `dynomite top`, encryption and traces even if the configuration does not ask for them
     #[arg(long)]
     all_features: bool,
-    /// Use the embedded datastore of the node, even if another one is available
+    /// Start the built-in datastore, even if Redis, Valkey or memcached is installed
     #[arg(long)]
     embedded_datastore: bool,
     /// Additional options for the node, after `--`
@@ -49,17 +51,14 @@ pub fn run(args: Args) -> Result<()> {
         bail!("{} is already in use", pool.listen);
     }
     let mut children = Children::new()?;
-    let datastore = if args.embedded_datastore { Datastore::Embedded } else { datastore(&pool, &mut children)? };
+    let datastore = datastore(&args, &pool, &binary, &mut children)?;
 
     let mut node = shell::program(&binary.to_string_lossy());
     node.arg("--conf-file").arg(&args.conf).args(&args.rest);
-    if matches!(datastore, Datastore::Embedded) {
-        node.arg("--embedded-datastore");
-    }
     children.start("the node", &node)?;
     until_it_answers(&pool.listen, &mut children)?;
     greet(&args.conf, &pool, &datastore);
-    println!("\n{}\nCtrl-C ends it.\n", fast_path::describe(&binary, &args.conf, &pool));
+    println!("\n{}\nCtrl-C ends it.\n", fast_path::describe(&fast_path::report(&binary, &args.conf), &args.conf));
     if !args.debug && !args.release {
         println!("This build is not optimized. To measure speed, use `cargo xtask run --release`.\n");
     }
@@ -78,25 +77,31 @@ enum Datastore {
     WasThere,
     NotThere,
     Started(&'static str),
-    Embedded,
 }
 
-fn datastore(pool: &Pool, children: &mut Children) -> Result<Datastore> {
-    if pool.datastore.answers() {
+fn datastore(args: &Args, pool: &Pool, daemon: &Path, children: &mut Children) -> Result<Datastore> {
+    if !args.embedded_datastore && pool.datastore.answers() {
         return Ok(Datastore::WasThere);
     }
-    if !pool.datastore.is_local() {
+    if !args.embedded_datastore && !pool.datastore.is_local() {
         return Ok(Datastore::NotThere);
     }
+    ensure!(!pool.datastore.answers(), "{} is already in use", pool.datastore);
     let candidates: &[&str] = if pool.memcache { &["memcached"] } else { &["redis-server", "valkey-server"] };
-    let Some((name, program)) = candidates.iter().find_map(|name| Some((*name, shell::find(name)?))) else {
-        return Ok(Datastore::Embedded);
+    let installed = candidates.iter().find_map(|name| Some((*name, shell::find(name)?)));
+    let (name, command) = match installed.filter(|_| !args.embedded_datastore) {
+        Some((name, program)) if pool.memcache => (name, memcached(&program, &pool.datastore)),
+        Some((name, program)) => {
+            let mut command = redis(&program, &pool.datastore)?;
+            command.args(pool.password.iter().flat_map(|password| ["--requirepass", password]));
+            (name, command)
+        }
+        None => {
+            let mut command = shell::program(&daemon.to_string_lossy());
+            command.args(["datastore", "--conf-file"]).arg(&args.conf);
+            ("the built-in datastore", command)
+        }
     };
-    let mut command =
-        if pool.memcache { memcached(&program, &pool.datastore) } else { redis(&program, &pool.datastore)? };
-    if let Some(password) = &pool.password {
-        command.args(["--requirepass", password]);
-    }
     children.start_quietly(name, &command)?;
     until_it_answers(&pool.datastore, children)?;
     Ok(Datastore::Started(name))
@@ -150,11 +155,10 @@ fn greet(conf: &Path, pool: &Pool, datastore: &Datastore) {
         Datastore::Started(name) => {
             format!("{name}, started at {} for this run; its data is not saved", pool.datastore)
         }
-        Datastore::Embedded => "its embedded datastore (in memory, for trying out and tests)".to_string(),
     };
     let (host, port) = pool.listen.to_reach();
     let (stats_host, stats_port) = pool.stats.to_reach();
-    let password = pool.password.as_ref().map_or_default(|password| format!(" -a '{password}'"));
+    let password = pool.password.as_ref().map_or_default(|password| format!(" -a {}", shell::quoted(password)));
     println!("\nDynomite listens at {} ({}), in front of {behind}.\n", pool.listen, conf.display());
     match (&pool.listen, pool.memcache) {
         (ListenAddress::Unix(path), false) => println!("  redis-cli -s {path}{password} set greeting hello"),

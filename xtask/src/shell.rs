@@ -1,6 +1,6 @@
 //! Common functions: paths of the repository, and running other programs with useful error messages.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{env, fs};
@@ -111,6 +111,15 @@ pub fn find(name: &str) -> Option<PathBuf> {
 /// Returns the paths in a directory.
 pub fn entries(place: &Path) -> Result<Vec<PathBuf>> {
     fs::read_dir(place)?.map(|entry| Ok(entry?.path())).collect()
+}
+
+/// Returns a text as one word of a shell.
+pub fn quoted(text: impl AsRef<OsStr>) -> String {
+    let text = text.as_ref().to_string_lossy();
+    if !text.is_empty() && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter)) {
+        return text.into_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 fn words(command: &Command) -> String {

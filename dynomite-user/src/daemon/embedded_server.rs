@@ -1,11 +1,13 @@
-//! The server of the embedded datastore: a socket and a thread, to which the node's workers connect.
+//! The server of the embedded datastore, either as a thread of the node or as the process of `dynomite datastore`.
 //! Owns: connections. The data is in `redis::Sessions` or `memcache::MemcacheStore`.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use dynomite_base::epoch_millis;
+use anyhow::{Context as _, ensure};
+use dynomite_base::{Address, always, epoch_millis};
 use dynomite_embedded::memcache;
 use dynomite_embedded::redis::{AfterCommand, SessionId, Sessions, Store, scripts};
 use dynomite_protocol::resp::resp3::{self, Shape};
@@ -16,26 +18,38 @@ use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token};
 use slab::Slab;
 
+use crate::config::Config;
+use crate::net::listener::ListenSocket;
 use crate::net::stream::Stream;
 
 const LISTENER: Token = Token(usize::MAX);
 const EVENTS: usize = 256;
-/// Only this process connects, and it has already checked its clients' requests.
+const BACKLOG: u32 = 1024;
+/// Only this host can connect, and the node has already checked its clients' requests.
 const LIMITS: Limits = Limits { request_bytes_max: usize::MAX, arguments_max: u32::MAX, line_bytes_max: 64 << 10 };
 
 /// Starts a datastore on a free port of the loopback interface. It runs until the process ends.
-pub fn start(protocol: Protocol) -> io::Result<SocketAddr> {
-    let mut listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0)))?;
+pub(super) fn start(protocol: Protocol) -> io::Result<SocketAddr> {
+    let listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0)))?;
     let address = listener.local_addr()?;
-    let poll = Poll::new()?;
-    poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
-    let model = match protocol {
-        Protocol::Resp => Model::Redis(Box::new(Sessions::new(Store::default().knowing(scripts())))),
-        Protocol::Memcache => Model::Memcache(Box::default()),
-    };
-    let server = Server { protocol, model, poll, listener, connections: Slab::new(), pool: Pool::default() };
-    std::thread::Builder::new().name("embedded".to_owned()).spawn(move || server.run())?;
+    let server = Server::new(ListenSocket::Tcp(listener), protocol, None)?;
+    let run = move || tracing::error!(error = %server.run(), "the embedded datastore has stopped");
+    std::thread::Builder::new().name("embedded".to_owned()).spawn(run)?;
     Ok(address)
+}
+
+/// Serves as the datastore of this configuration, with its address, protocol and password. Returns only an error.
+pub fn serve(config: &Config) -> anyhow::Result<Infallible> {
+    let name = &config.datastore.address;
+    let address = super::workers::resolve(name).with_context(|| format!("servers: cannot resolve {name}"))?;
+    if let Address::Tcp(address) = address {
+        ensure!(address.ip().is_loopback(), "servers: {name} is not a loopback address or a unix socket");
+    }
+    let listeners = ListenSocket::bind(&address, BACKLOG, 1);
+    let listener = listeners.with_context(|| format!("servers: cannot listen at {name}"))?.remove(0);
+    let server = Server::new(listener, config.protocol, config.passwords().map(|passwords| passwords.current))?;
+    always!("a datastore for trying out listens at {name}; its data is not saved");
+    Err(server.run().into())
 }
 
 enum Model {
@@ -51,6 +65,7 @@ struct EmbeddedConnection {
     outbox: Outbox,
     waits_to_write: bool,
     closing: bool,
+    is_logged_in: bool,
     voice: ProtocolState,
 }
 
@@ -69,13 +84,25 @@ struct Server {
     protocol: Protocol,
     model: Model,
     poll: Poll,
-    listener: TcpListener,
+    listener: ListenSocket,
+    password: Option<String>,
     connections: Slab<EmbeddedConnection>,
     pool: Pool,
 }
 
 impl Server {
-    fn run(mut self) {
+    fn new(mut listener: ListenSocket, protocol: Protocol, password: Option<String>) -> io::Result<Server> {
+        let poll = Poll::new()?;
+        listener.register(poll.registry(), LISTENER)?;
+        let model = match protocol {
+            Protocol::Resp => Model::Redis(Box::new(Sessions::new(Store::default().knowing(scripts())))),
+            Protocol::Memcache => Model::Memcache(Box::default()),
+        };
+        Ok(Server { protocol, model, poll, listener, password, connections: Slab::new(), pool: Pool::default() })
+    }
+
+    /// Serves until the poll fails.
+    fn run(mut self) -> io::Error {
         let mut events = Events::with_capacity(EVENTS);
         loop {
             let wakes_at = match &self.model {
@@ -87,8 +114,7 @@ impl Server {
                 if error.kind() == io::ErrorKind::Interrupted {
                     continue;
                 }
-                tracing::error!(%error, "the embedded datastore has stopped");
-                return;
+                return error;
             }
             for event in &events {
                 match event.token() {
@@ -106,8 +132,7 @@ impl Server {
     }
 
     fn accept(&mut self) {
-        while let Ok((stream, _)) = self.listener.accept() {
-            let mut stream = Stream::Tcp(stream);
+        while let Ok(Some(mut stream)) = self.listener.accept() {
             let entry = self.connections.vacant_entry();
             // The session's number is the index of its connection, so that replies can be assigned.
             let session = match &mut self.model {
@@ -126,6 +151,7 @@ impl Server {
                     outbox: Outbox::default(),
                     waits_to_write: false,
                     closing: false,
+                    is_logged_in: false,
                     voice: ProtocolState::default(),
                 });
             }
@@ -196,6 +222,9 @@ impl Server {
             Model::Redis(sessions) => {
                 let connection = &mut connections[index];
                 let session = connection.session;
+                if let Some(reply) = self.password.as_ref().and_then(|password| connection.log_in(password, request)) {
+                    return connection.outbox.push(reply, pool);
+                }
                 if request.command.name == "hello" && request.argument(1) == Some(b"3") {
                     connection.voice.is_resp3 = true;
                     return connection.outbox.push(b"%1\r\n$5\r\nproto\r\n:3\r\n", pool);
@@ -258,6 +287,20 @@ fn send(connections: &mut Slab<EmbeddedConnection>, pool: &mut Pool, session: Se
     let mut out = Vec::new();
     connection.voice.write(bytes, &mut out);
     connection.outbox.push(&out, pool);
+}
+
+impl EmbeddedConnection {
+    /// Returns the reply to AUTH, or to another command before a successful AUTH. `None`: the command may run.
+    fn log_in(&mut self, password: &str, request: &Request<'_>) -> Option<&'static [u8]> {
+        if request.command.name != "auth" {
+            return (!self.is_logged_in).then_some(b"-NOAUTH Authentication required.\r\n");
+        }
+        if request.arguments().last() != Some(password.as_bytes()) {
+            return Some(b"-WRONGPASS invalid username-password pair or user is disabled.\r\n");
+        }
+        self.is_logged_in = true;
+        Some(b"+OK\r\n")
+    }
 }
 
 impl ProtocolState {

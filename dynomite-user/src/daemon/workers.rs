@@ -473,7 +473,7 @@ pub fn greeting(config: &Config) -> Vec<Vec<u8>> {
     commands.into_iter().map(frame).collect()
 }
 
-fn resolve(address: &ConfiguredAddress) -> std::io::Result<Address> {
+pub(super) fn resolve(address: &ConfiguredAddress) -> std::io::Result<Address> {
     Ok(match address {
         ConfiguredAddress::Tcp(host_port) => Address::Tcp(host_port.resolve()?),
         ConfiguredAddress::Unix(path) => Address::Unix(path.clone()),

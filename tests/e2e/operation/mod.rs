@@ -2,6 +2,7 @@
 
 mod background;
 mod browser;
+mod built_in_datastore;
 mod commands;
 mod load;
 mod parent;

@@ -1,16 +1,16 @@
-//! Tells the user of `cargo xtask run` whether the fast path is on, and how to see its effect.
+//! Asks a node whether its fast path is on, and tells the user of `cargo xtask run` how to see its effect.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::START_LIMIT;
-use crate::pool::{ListenAddress, Pool};
+use super::{DEFAULT_CONF, START_LIMIT};
 use crate::shell;
 
-/// Waits for the node's self-test, which runs while the node already serves.
-pub fn describe(daemon: &Path, conf: &Path, pool: &Pool) -> String {
+/// Returns the document of `dynomite admin kernel`, or null if the node does not answer. Waits for the node's self-test,
+/// which runs while the node already serves.
+pub fn report(daemon: &Path, conf: &Path) -> Value {
     let ask = || -> Option<Value> {
         let mut command = shell::program(&daemon.to_string_lossy());
         command.args(["admin", "kernel", "--json", "-c"]).arg(conf);
@@ -22,43 +22,31 @@ pub fn describe(daemon: &Path, conf: &Path, pool: &Pool) -> String {
         std::thread::sleep(Duration::from_millis(100));
         document = ask().unwrap_or_default();
     }
-    let daemon = daemon.strip_prefix(shell::root()).unwrap_or(daemon);
-    let admin = format!("{} admin -c {} kernel", quoted(&daemon.to_string_lossy()), quoted(&conf.to_string_lossy()));
-    text(&document["route"], &admin, pool)
+    document
 }
 
-fn text(route: &Value, admin: &str, pool: &Pool) -> String {
-    if let Some(why) = route["why"].as_str() {
-        return format!(
-            "The eBPF fast path is off: {why}. The daemon serves all requests; see docs/fast-path.md.\n\n  {admin}\n"
-        );
+/// Returns why the daemon serves all requests. `None`: the fast path is on.
+pub fn why_off(report: &Value) -> Option<String> {
+    match report["route"]["why"].as_str() {
+        Some(why) => {
+            Some(format!("The eBPF fast path is off: {why}. The daemon serves all requests; see docs/fast-path.md."))
+        }
+        None if report["route"]["on"] == true => None,
+        None => Some("The stats port has not said whether the eBPF fast path is on.".to_owned()),
     }
-    if route["on"] != true {
-        return format!("The stats port has not said whether the eBPF fast path is on.\n\n  {admin}\n");
+}
+
+pub fn describe(report: &Value, conf: &Path) -> String {
+    if let Some(why) = why_off(report) {
+        return why + "\n";
     }
-    if let ListenAddress::Unix(_) = pool.listen {
-        return format!("The eBPF fast path is on, but serves no client of a unix socket.\n\n  {admin}\n");
+    let mut command = "cargo xtask reads".to_owned();
+    if conf != Path::new(DEFAULT_CONF) {
+        command += &format!(" --conf {}", shell::quoted(conf));
     }
-    let (host, port) = pool.listen.to_reach();
-    let reads = if pool.memcache {
-        format!(
-            "bash -c 'exec 3<>/dev/tcp/{host}/{port}; for _ in {{1..1000}}; do printf \"get none\\r\\n\" >&3; read <&3; done'"
-        )
-    } else {
-        let password = pool.password.as_ref().map_or_default(|password| format!(" -a {}", quoted(password)));
-        format!("redis-cli -h {host} -p {port}{password} -r 1000 get greeting > /dev/null")
-    };
     format!(
-        "The eBPF fast path is on. Send 1000 reads, and see how many the kernel has served:\n\n  {reads}\n  {admin}\n"
+        "The eBPF fast path is on. In another terminal, send reads and see how many the kernel serves:\n\n  {command}\n"
     )
-}
-
-/// Returns a text as one word of a shell.
-fn quoted(text: &str) -> String {
-    if text.chars().all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter)) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]
@@ -68,16 +56,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_comes_with_a_command() {
-        let mut pool = Pool::read(&shell::root().join("conf/dynomite.yml")).unwrap();
-        pool.password = Some("it's".into());
-        for (route, part) in [
-            (json!({ "on": true }), r"redis-cli -h 127.0.0.1 -p 8102 -a 'it'\''s' -r 1000 get"),
-            (json!({ "on": false, "why": "missing CAP_BPF" }), "is off: missing CAP_BPF."),
-            (Value::Null, "has not said"),
+    fn the_state_comes_with_a_command_or_a_reason() {
+        for (route, conf, part) in [
+            (json!({ "on": true }), DEFAULT_CONF, "  cargo xtask reads\n"),
+            (json!({ "on": true }), "it's.yml", r"  cargo xtask reads --conf 'it'\''s.yml'"),
+            (json!({ "on": false, "why": "missing CAP_BPF" }), DEFAULT_CONF, "is off: missing CAP_BPF."),
+            (Value::Null, DEFAULT_CONF, "has not said"),
         ] {
-            let text = text(&route, "ADMIN", &pool);
-            assert!(text.contains(part) && text.ends_with("  ADMIN\n"), "{text}");
+            let text = describe(&json!({ "route": route }), Path::new(conf));
+            assert!(text.contains(part), "{text}");
         }
     }
 }

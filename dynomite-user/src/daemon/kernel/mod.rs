@@ -128,7 +128,9 @@ impl Kernel {
         // Connections use the local route only if that is available when they are opened.
         let proves_first = is_required || wanted.wants_local_clients();
         let proven = match embedded {
-            true => Err(Off::NoTcp("the datastore is embedded in this process")),
+            true => Err(Off::NoTcp(
+                "the datastore is embedded in this process; `dynomite datastore` runs it as a process of its own",
+            )),
             false if proves_first => prove(config),
             false => datastore(config).and(Err(Off::Unproven)),
         };
