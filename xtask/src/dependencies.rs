@@ -1,13 +1,12 @@
 //! `cargo xtask dependencies`: are all dependencies used, and may each of them be one? `deny.toml` has the rules.
 //! The two programs that check this are installed in the user's cache if they are missing.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use anyhow::{Context, Result, bail};
 
-use crate::setup::{self, conda};
-use crate::shell;
+use crate::{setup, shell};
 
 #[derive(clap::Args)]
 pub struct Args {}
@@ -24,8 +23,8 @@ pub fn run(_: Args) -> Result<()> {
 /// Fails for a dependency that is unused or not allowed. Returns what was not checked, to be put behind a verdict.
 pub fn check() -> Result<String> {
     let mut unchecked = Vec::new();
-    shell::run(Command::new(tool("cargo-machete", "0.9.1")?).current_dir(shell::root()).env_remove("CARGO").arg("."))?;
-    let program = tool("cargo-deny", "0.19.0")?;
+    shell::run(Command::new(tool("cargo-machete", "0.10.1")?).current_dir(shell::root()).env_remove("CARGO").arg("."))?;
+    let program = tool("cargo-deny", "0.22.3")?;
     for manifest in MANIFESTS {
         let deny = |checks: &[&str]| {
             let mut command = Command::new(&program);
@@ -44,17 +43,13 @@ pub fn check() -> Result<String> {
     Ok(if unchecked.is_empty() { String::new() } else { format!(", but not {}", unchecked.join(", nor ")) })
 }
 
-/// Finds or installs a program. The build of conda-forge takes seconds to install; compiling it takes minutes.
+/// Finds a program, or compiles it once.
 fn tool(name: &str, version: &str) -> Result<PathBuf> {
     if let Some(program) = shell::find(name) {
         return Ok(program);
     }
-    let (directory, package) = (format!("{name}-{version}"), format!("{name}={version}"));
-    let prefix = conda::install(&directory, &[&package]).or_else(|error| {
-        eprintln!("{error:#}");
-        setup::install_once(&directory, &package, |prefix| shell::run(&mut shell::cargo_install(name, version, prefix)))
-    })?;
-    Ok(prefix.join("bin").join(name))
+    let install = |prefix: &Path| shell::run(&mut shell::cargo_install(name, version, prefix));
+    Ok(setup::install_once(name, version, install)?.join("bin").join(name))
 }
 
 /// The list of advisories is fetched each time. A machine that cannot reach it checks everything else.

@@ -1,15 +1,17 @@
 //! `cargo xtask ebpf`: builds the kernel object from source and stores it in the repository, with a hash of its
 //! sources. A machine without a suitable compiler uses the stored object.
 
+mod toolchain;
+
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::{fmt, fs};
 
 use anyhow::{Context, Result, bail};
 use object::build::elf::{Builder, SectionData};
 use object::elf::SHT_STRTAB;
 
-use crate::{setup, shell};
+use crate::shell;
+use toolchain::Toolchain;
 
 #[derive(clap::Args, Default)]
 pub struct Args {
@@ -21,12 +23,7 @@ pub struct Args {
     fresh: bool,
 }
 
-/// Newer versions need a system LLVM; this one uses the compiler's.
-const LINKER_VERSION: &str = "0.10.1";
 const TARGET: &str = "bpfel-unknown-none";
-
-/// Debian's compiler with a prebuilt `core` for the target.
-const PACKAGES: &[&str] = &["rustc-web", "libstd-rust-web-dev-bpf"];
 
 /// Environment variable with the path of another object to embed instead of the stored one (the build script of dynomite-fastpath).
 pub const OTHER_OBJECT: &str = "DYNOMITE_KERNEL_OBJECT";
@@ -70,10 +67,7 @@ pub fn run(args: Args) -> Result<()> {
 
 /// Builds the object from source, installing a compiler if allowed, without changing the stored one.
 pub fn fresh() -> Result<Fresh> {
-    if Toolchain::find().is_err() {
-        setup::system::install(PACKAGES);
-    }
-    let toolchain = match Toolchain::find() {
+    let toolchain = match Toolchain::provide() {
         Ok(toolchain) => toolchain,
         Err(error) => return Ok(Fresh::NoCompiler(error.to_string())),
     };
@@ -87,12 +81,12 @@ pub fn fresh() -> Result<Fresh> {
 }
 
 fn build(toolchain: &Toolchain) -> Result<Vec<u8>> {
-    println!("toolchain: {}", toolchain.name);
-    let linker = linker()?;
+    println!("toolchain: {}", toolchain.version);
+    let linker = toolchain.linker()?;
     let built = shell::target().join("ebpf").join(TARGET).join("release/dynomite-ebpf");
-    let mut command = toolchain.cargo();
-    command.args(["build", "--release", "--target", TARGET, "--target-dir"]).arg(shell::target().join("ebpf"));
-    command.args(&toolchain.args).current_dir(shell::root().join("dynomite-ebpf"));
+    let mut command = toolchain.cargo_build();
+    command.args(["--release", "--target", TARGET, "--target-dir"]).arg(shell::target().join("ebpf"));
+    command.current_dir(shell::root().join("dynomite-ebpf"));
     command.env("CARGO_ENCODED_RUSTFLAGS", flags(&linker)?.join("\x1f"));
     shell::run(&mut command)?;
     strip(&fs::read(&built).with_context(|| built.display().to_string())?)
@@ -117,63 +111,6 @@ fn kept_hash() -> PathBuf {
     shell::root().join("dynomite-ebpf/prebuilt/sources.hash")
 }
 
-/// A compiler that has a `core` for the target or can build one.
-struct Toolchain {
-    name: &'static str,
-    /// Path of the compiler for RUSTC, or `None` to select it with rustup.
-    rustc: Option<PathBuf>,
-    args: Vec<&'static str>,
-}
-
-impl Toolchain {
-    fn find() -> Result<Toolchain> {
-        let sysroot = |command: &mut Command| {
-            let output = command.args(["--print", "sysroot"]).output().ok().filter(|output| output.status.success())?;
-            Some(PathBuf::from(String::from_utf8(output.stdout).ok()?.trim()))
-        };
-        if let Some(place) = sysroot(shell::program("rustup").args(["run", "nightly", "rustc"]))
-            && place.join("lib/rustlib/src/rust/library/core").is_dir()
-        {
-            let args = vec!["-Zbuild-std=core"];
-            return Ok(Toolchain { name: "rustup's nightly with rust-src", rustc: None, args });
-        }
-        let packaged = PathBuf::from("/usr/bin/rustc");
-        if let Some(place) = sysroot(&mut Command::new(&packaged))
-            && place.join("lib/rustlib").join(TARGET).is_dir()
-        {
-            return Ok(Toolchain {
-                name: "the distribution's, with its prebuilt core",
-                rustc: Some(packaged),
-                // Debian 12 has Rust 1.96, which is older than the manifests ask for. The sources of the object, those
-                // of dynomite-common included, must therefore use no newer feature.
-                args: vec!["--ignore-rust-version"],
-            });
-        }
-        bail!(
-            "no compiler for {TARGET}. Either\n    rustup toolchain install nightly --component rust-src\nor, on Debian,\n    \
-             sudo apt-get install {}",
-            PACKAGES.join(" ")
-        )
-    }
-
-    fn cargo(&self) -> Command {
-        match &self.rustc {
-            Some(rustc) => {
-                let mut command = shell::cargo();
-                // The target and its inline assembly are unstable features, and the distribution's compiler is not a
-                // nightly.
-                command.env("RUSTC", rustc).env("RUSTC_BOOTSTRAP", "1");
-                command
-            }
-            None => {
-                let mut command = shell::program("rustup");
-                command.args(["run", "nightly", "cargo"]).env_remove("RUSTC").env_remove("RUSTUP_TOOLCHAIN");
-                command
-            }
-        }
-    }
-}
-
 /// Flags for the linker and for type information. They also remove paths of this machine from the object.
 fn flags(linker: &Path) -> Result<Vec<String>> {
     let registry = std::env::var_os("CARGO_HOME").map(PathBuf::from);
@@ -186,12 +123,6 @@ fn flags(linker: &Path) -> Result<Vec<String>> {
         format!("--remap-path-prefix={}=.", shell::root().display()),
         format!("--remap-path-prefix={}=cargo", registry.display()),
     ])
-}
-
-fn linker() -> Result<PathBuf> {
-    // The compiler's LLVM does the work, so optimizing the linker itself would only cost time.
-    let install = |prefix: &Path| shell::run(&mut shell::cargo_install("bpf-linker", LINKER_VERSION, prefix));
-    Ok(setup::install_once("bpf-linker", LINKER_VERSION, install)?.join("bin/bpf-linker"))
 }
 
 /// Removes debug information, which is nine tenths of the object.

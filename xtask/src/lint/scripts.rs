@@ -82,7 +82,7 @@ pub fn check(fix: bool) -> Result<()> {
 }
 
 fn ruff(fix: bool) -> Result<Command> {
-    let mut command = shell::program(&pip_install("ruff==0.17.8")?.join("bin/ruff").to_string_lossy());
+    let mut command = shell::program(&pip_install("ruff==0.17.9")?.join("bin/ruff").to_string_lossy());
     command.args(["check", "--quiet", "--isolated", "--no-cache", "--line-length=120"]);
     command.args(["--select=E,F,W,B,I,UP", "--target-version=py39"]).args(fix.then_some("--fix"));
     Ok(command)
