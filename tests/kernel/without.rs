@@ -272,7 +272,9 @@ fn large_values_are_intact_whatever_the_self_test_finds() {
     let node = Node::start(NodeOptions::before(&datastore).line("kernel: {mode: auto}"));
     until("the self-test is over", || node.log().contains("fast path: o"));
     let log = node.log();
-    assert!(log.contains("fast path: on") || log.contains("bytes as written"), "{log}");
+    let names_defect =
+        ["bytes as written", "have that defect", "6.12.122 and 7.3 work"].iter().all(|part| log.contains(part));
+    assert!(log.contains("fast path: on") || names_defect, "{log}");
     let (mut client, value) = (node.client(), (0..12_000).map(|number| number.to_string()).collect::<String>());
     assert_eq!(client.call(["SET", "k", &value]), Value::ok());
     for _ in 0..50 {

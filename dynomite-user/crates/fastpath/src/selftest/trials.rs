@@ -75,6 +75,10 @@ fn before(rig: &Rig) -> TrialResult {
     line.routed(&get("late"), b"$1\r\n1\r\n")
 }
 
+/// These kernels send all bytes, but count only those in the last page.
+const MISCOUNT: &str = "Linux 6.1.196, 6.1.197, 6.12.123 and 6.12.124 have that defect, with which a datastore would send \
+    bytes twice; 6.1.195, 6.12.122 and 7.3 work";
+
 fn long_reply(rig: &Rig) -> TrialResult {
     let mut line = rig.line()?;
     let whole = bulk(&"x".repeat(REPLY_BYTES_MAX as usize - 10));
@@ -82,9 +86,8 @@ fn long_reply(rig: &Rig) -> TrialResult {
         line.asks(&get("key"))?;
         let part_len = whole.len() / parts + 1;
         for part in whole.chunks(part_len) {
-            // Linux 6.1.196 sends all bytes, but counts only those in the last page, so a writer would send others twice.
             let written = line.store.write(part)?;
-            hold!(written == part.len(), "the kernel reports {written} of {} bytes as written", part.len());
+            hold!(written == part.len(), "the kernel reports {written} of {} bytes as written; {MISCOUNT}", part.len());
         }
         line.receives(&whole)?;
     }
