@@ -17,33 +17,40 @@ use std::thread;
 use anyhow::{Context, Result};
 use nix::fcntl::{Flock, FlockArg};
 
-use crate::shell::{self, tools};
+use crate::shell::{self, quoted, tools};
 pub use memcached::newer_memcached;
 
 #[derive(clap::Args)]
 pub struct Args {}
 
 pub fn run(_: Args) -> Result<()> {
-    for_tests()?;
+    for_all_tests()?;
     println!("the tools of the tests are ready in {}", tools().display());
     Ok(())
 }
 
-/// Provides everything that `cargo xtask test` needs. The error names all that is missing.
-pub fn for_tests() -> Result<()> {
-    let installers: [fn() -> Result<()>; 6] = [
-        || shell::find("cc").map(drop).context("install a C compiler: there is no cc on PATH"),
-        || unpacked::provide(unpacked::TESTS),
-        || newer_memcached().map(drop),
+/// Provides the datastores and small programs that the distribution has. The error names all that is missing.
+pub fn for_basic_tests() -> Result<()> {
+    install_all(&[|| unpacked::provide(unpacked::BASIC), || newer_memcached().map(drop)])
+}
+
+/// Provides everything that `cargo xtask test --all` needs. The error names all that is missing.
+pub fn for_all_tests() -> Result<()> {
+    install_all(&[
+        for_basic_tests,
+        || unpacked::provide(unpacked::FURTHER),
         conda::newer_datastores,
         clients::for_python,
         clients::for_node,
-    ];
-    // The installers mostly wait for the network.
-    let results = thread::scope(|scope| {
-        installers.map(|install| scope.spawn(install)).map(|thread| thread.join().expect("an installer does not panic"))
-    });
-    shell::all(results)
+    ])
+}
+
+/// Runs the installers side by side, because they mostly wait for the network.
+fn install_all(installers: &[fn() -> Result<()>]) -> Result<()> {
+    thread::scope(|scope| {
+        let threads: Vec<_> = installers.iter().map(|install| scope.spawn(install)).collect();
+        shell::all(threads.into_iter().map(|thread| thread.join().expect("an installer does not panic")))
+    })
 }
 
 /// Returns the directory `name` among the tools, which `install` fills unless it already has these `versions`.
@@ -94,10 +101,6 @@ fn launch(path: &Path) -> Command {
     let mut command = shell::program("sh");
     command.arg(path);
     command
-}
-
-fn quoted(path: &Path) -> String {
-    format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"))
 }
 
 /// Returns the numbers that a command prints in a line such as `memcached 1.6.38`, or none if it fails.

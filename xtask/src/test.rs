@@ -1,5 +1,5 @@
-//! `cargo xtask test`: runs the tests of the workspace, with the datastores and clients that they need. Every test runs
-//! once, and all random tests follow one seed.
+//! `cargo xtask test`: runs the tests of the workspace. Every test runs once, and all random tests follow one seed.
+//! Without `--all`, the command needs only Rust, a C compiler and git.
 
 mod arm;
 mod lists;
@@ -33,13 +33,13 @@ pub struct Args {
     /// Only the unit tests of the libraries
     #[arg(long)]
     lib: bool,
-    /// Also the tests that tests/schedule.txt calls long. Those of the kernel need root
+    /// Also the long tests of tests/schedule.txt, and install the tools of all tests. That needs Debian and micromamba
     #[arg(long)]
     all: bool,
     /// Build for 64-bit Arm, and run the unit tests and a sample of `e2e` in qemu. Filters choose among all of `e2e`
     #[arg(long, conflicts_with_all = ["all", "programs"])]
     arm: bool,
-    /// Fail if a test is skipped that tests/skips.txt does not list
+    /// Install the tools of all tests, and fail if a test is skipped that tests/skips.txt does not list
     #[arg(long)]
     strict: bool,
     /// The most tests that run at once [default: four for each core]
@@ -89,19 +89,23 @@ pub fn run(args: Args) -> Result<()> {
     let start = Instant::now();
     if !args.no_setup {
         arch.bring()?;
-        if let Err(error) = setup::for_tests() {
-            bail!("tools of the tests are missing:\n{error:#}\nWith --no-setup, the tests that need them are skipped.");
-        }
+        provide_tools(args.all || args.strict)?;
     }
     let build_start = Instant::now();
-    let built = if args.arm { programs::build_for(arch, arm::E2E) } else { programs::build(&args.programs, args.lib) }?;
+    let is_short = !args.is_selective() && !args.all;
+    let built = match () {
+        () if args.arm => programs::build_for(arch, arm::E2E),
+        () if is_short => programs::build_except(&schedule.long_programs()),
+        () => programs::build(&args.programs, args.lib),
+    }?;
     let tests_start = Instant::now();
     let all = built.tests(&[&args.filters[..], &args.rest[..]].concat())?;
-    if !args.is_selective() {
+    let is_whole = !args.is_selective() && args.all;
+    if is_whole {
         schedule.check(&all)?;
         expected.check(&all)?;
     }
-    if !args.is_selective() || (args.arm && args.filters.is_empty() && args.rest.is_empty()) {
+    if is_whole || (args.arm && args.filters.is_empty() && args.rest.is_empty()) {
         arm::check(&all, args.arm)?;
     }
     let (tests, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|test| args.wants(test, &schedule));
@@ -140,8 +144,8 @@ pub fn run(args: Args) -> Result<()> {
         true => Ok(()),
         false => shell::run(with_environment(shell::dev_cargo()).args(["test", "--quiet", "--workspace", "--doc"])),
     };
-    if !args.is_selective() && !args.all {
-        println!("`cargo xtask test --all` adds {} tests: the long walks, and those of the kernel.", others.len());
+    if is_short {
+        print_omitted(&schedule, &others, &outcomes);
     }
     println!(
         "time: {} s for the set-up, {} s for the build, {} s for the tests",
@@ -150,6 +154,31 @@ pub fn run(args: Args) -> Result<()> {
         tests_start.elapsed().as_secs()
     );
     conclude(&outcomes, others.len(), args.strict.then_some(&expected), seed).and(examples)
+}
+
+/// Without `all`, a missing tool is no error: the tests that need it are skipped, and the summary names them.
+fn provide_tools(all: bool) -> Result<()> {
+    shell::find("cc").context("install a C compiler: there is no cc on PATH")?;
+    if all {
+        let hint = "tools of the tests are missing; with --no-setup, the tests that need them are skipped";
+        return setup::for_all_tests().context(hint);
+    }
+    if let Err(error) = setup::for_basic_tests() {
+        println!("The tests that need these tools are skipped:\n{error:#}");
+    }
+    Ok(())
+}
+
+/// Says what only `--all` runs.
+fn print_omitted(schedule: &Schedule, long: &[Test], outcomes: &[Outcome]) {
+    println!("`cargo xtask test --all` adds:");
+    println!("  the test programs {}", schedule.long_programs().join(", "));
+    for (prefix, count) in schedule.long_groups(long) {
+        println!("  {count:>3} × {prefix}");
+    }
+    if outcomes.iter().any(|outcome| matches!(outcome.verdict, Verdict::Skipped(_))) {
+        println!("  the tools of the tests that are listed as skipped below; some of them also need root");
+    }
 }
 
 /// Returns the seed that the environment gives.

@@ -28,15 +28,20 @@ pub const REDIS: Tool = tool(&["redis-server", "redis-tools"], &["redis-server",
 pub const MEMCACHED: Tool = tool(&["memcached"], &["memcached"]);
 const TWEMPROXY: Tool = tool(&["nutcracker"], &["nutcracker"]);
 
-pub const TESTS: &[Tool] = &[
+/// The small programs with which `cargo xtask test` starts datastores and networks, and follows the manual.
+pub const BASIC: &[Tool] = &[
     REDIS,
     MEMCACHED,
-    TWEMPROXY,
-    tool(&["libmemcached-tools"], &["memccapable"]),
     tool(&["iproute2"], &["ip"]),
     tool(&["util-linux"], &["unshare", "nsenter", "setpriv", "prlimit"]),
-    tool(&["prometheus"], &["prometheus", "promtool"]),
     tool(&["curl"], &["curl"]),
+];
+
+/// The programs that `cargo xtask test --all` adds.
+pub const FURTHER: &[Tool] = &[
+    TWEMPROXY,
+    tool(&["libmemcached-tools"], &["memccapable"]),
+    tool(&["prometheus"], &["prometheus", "promtool"]),
     tool(&["faketime", "libfaketime"], &["faketime"]),
     Tool { variables: &[("OPENSSL_CONF", "etc/ssl/openssl.cnf")], ..tool(&["openssl"], &["openssl"]) },
     Tool {

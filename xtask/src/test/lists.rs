@@ -50,6 +50,17 @@ impl Schedule {
         self.long.iter().any(|prefix| id.starts_with(prefix))
     }
 
+    /// Returns the names of the programs whose tests are all long.
+    pub fn long_programs(&self) -> Vec<&str> {
+        self.long.iter().map(String::as_str).filter(|prefix| !prefix.contains(' ')).collect()
+    }
+
+    /// Returns each `long` line that applies to some of these tests, with their number.
+    pub fn long_groups(&self, tests: &[Test]) -> Vec<(&str, usize)> {
+        let count = |prefix: &str| tests.iter().filter(|test| test.id().starts_with(prefix)).count();
+        self.long.iter().map(|prefix| (prefix.as_str(), count(prefix))).filter(|(_, count)| *count > 0).collect()
+    }
+
     /// Returns the tests in the order of their start, each with whether it runs alone.
     pub fn order<'a>(&self, tests: &'a [Test]) -> Vec<(&'a Test, bool)> {
         let rank = |test: &Test| {
@@ -126,6 +137,13 @@ mod tests {
         assert_eq!(order, ["e2e c false", "e2e a::long false", "e2e b false", "e2e a::timed true"]);
         assert!(schedule.check(&tests).is_ok());
         assert!(schedule.check(&tests[..3]).is_err_and(|error| error.to_string().contains("`e2e c`")));
+    }
+
+    #[test]
+    fn long_lines_name_whole_programs_or_groups_of_tests() {
+        let schedule = Schedule::parse("long kernel\nlong e2e a::\nfirst e2e\n").unwrap();
+        let tests = ["a::one", "a::two", "b"].map(|name| Test::named("e2e", name));
+        assert_eq!((schedule.long_programs(), schedule.long_groups(&tests)), (vec!["kernel"], vec![("e2e a::", 2)]));
     }
 
     #[test]

@@ -68,6 +68,26 @@ pub fn build(names: &[String], libraries: bool) -> Result<Built> {
     Ok(Built { daemon: daemon.context("cargo built no daemon")?, programs })
 }
 
+/// Builds the daemon and all test programs but these. The selection of packages is that of `build`.
+pub fn build_except(names: &[&str]) -> Result<Built> {
+    let metadata =
+        shell::cargo().args(["metadata", "--no-deps", "--format-version=1"]).stderr(Stdio::inherit()).output()?;
+    let metadata: Value = serde_json::from_slice(&metadata.stdout).context("cargo does not list the packages")?;
+    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+    let mut command = shell::dev_cargo();
+    command.args(["test", "--no-run", "--workspace", "--lib"]);
+    for target in list(&metadata["packages"]).iter().flat_map(|package| list(&package["targets"])) {
+        if let (Some(kind @ ("bin" | "test")), Some(name)) = (target["kind"][0].as_str(), target["name"].as_str())
+            && target["test"] == true
+            && !names.contains(&name)
+        {
+            command.arg(format!("--{kind}={name}"));
+        }
+    }
+    let (daemon, programs) = executables(command, Arch::Native)?;
+    Ok(Built { daemon: daemon.context("cargo built no daemon")?, programs })
+}
+
 /// Builds the daemon, its unit tests, those of the libraries, and the named test program for an architecture.
 pub fn build_for(arch: Arch, name: &str) -> Result<Built> {
     let daemon = crate::build::daemon_for(arch, "dev")?;
