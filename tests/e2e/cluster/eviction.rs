@@ -9,15 +9,28 @@ use dynomite_tests::{Client, Cluster, Shape, Value, until};
 
 use super::log_choice::start;
 
-/// Sets the policy, and waits until the writers have read it.
-pub fn evict(cluster: &Cluster, setting: &str) {
+fn set(cluster: &Cluster, setting: &str) {
     for mut datastore in cluster.datastores() {
         assert_eq!(datastore.ask(&format!("CONFIG SET {setting}")), Value::ok());
     }
+}
+
+/// Sets the policy, and waits until the writers have read it.
+pub fn evict(cluster: &Cluster, setting: &str) {
+    set(cluster, setting);
     for mut datastore in cluster.datastores() {
-        let mut monitor = datastore.ask("MONITOR");
-        while !monitor.text().contains("\"INFO\" \"memory\"") {
-            monitor = datastore.reply();
+        assert_eq!(datastore.ask("MONITOR"), Value::ok());
+        // The stats port asks for that section, too, but only a writer sends transactions.
+        let mut writers = Vec::new();
+        loop {
+            let line = datastore.reply().text();
+            let (head, command) = line.split_once("] ").expect("a line of MONITOR");
+            let client = head.rsplit(' ').next().unwrap_or_default().to_owned();
+            match command {
+                "\"MULTI\"" => writers.push(client),
+                "\"INFO\" \"memory\"" if writers.contains(&client) => break,
+                _ => {}
+            }
         }
     }
 }
@@ -96,20 +109,37 @@ fn a_newer_deletion_reaches_the_replica_that_has_kept_the_key() {
     });
 }
 
-#[test]
-fn full_datastores_go_on_without_copies() {
-    let Some(cluster) = start(Shape::log(1, 3, 1).line("write_consistency: dc_quorum")) else { return };
-    evict(&cluster, "maxmemory 4mb maxmemory-policy allkeys-random");
+const SMALL_CACHE: &str = "maxmemory 4mb maxmemory-policy allkeys-random";
+
+/// Writes twice as much as `SMALL_CACHE` holds. `midway` runs when the keys fill that memory.
+fn check_eviction_without_copies(cluster: &Cluster, midway: impl Fn()) {
     let (mut client, value) = (cluster.client(0), "v".repeat(1000));
     let copied = || cluster.members.iter().map(|member| member.node.stat("keys_copied")).sum::<u64>();
     let before = copied();
     for round in 0..400 {
+        if round == 200 {
+            midway();
+        }
         client.send(&(0..20).flat_map(|key| words(&format!("SET k{round}:{key} {value}"))).collect::<Vec<u8>>());
         (0..20).for_each(|_| assert_eq!(client.reply(), Value::ok()));
     }
     until("all have evicted keys", || cluster.datastores().iter_mut().all(|one| count(one, "evicted_keys:") > 1000));
     assert_eq!(copied(), before);
     assert!(cluster.members.iter().all(|member| !member.node.log().contains("must be rebuilt")));
+}
+
+#[test]
+fn full_datastores_go_on_without_copies() {
+    let Some(cluster) = start(Shape::log(1, 3, 1).line("write_consistency: dc_quorum")) else { return };
+    evict(&cluster, SMALL_CACHE);
+    check_eviction_without_copies(&cluster, || {});
+}
+
+/// The datastores evict the log's marker before the writers' next regular look at the policy.
+#[test]
+fn a_policy_that_evicts_at_once_causes_no_copies() {
+    let Some(cluster) = start(Shape::log(1, 3, 1).line("write_consistency: dc_quorum")) else { return };
+    check_eviction_without_copies(&cluster, || set(&cluster, SMALL_CACHE));
 }
 
 /// The first comparison is due 30 seconds after the start.

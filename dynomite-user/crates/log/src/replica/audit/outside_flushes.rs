@@ -17,6 +17,7 @@ use super::Audit;
 use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::datastore::batch::{Frames, Progress};
+use crate::datastore::eviction::Eviction;
 use crate::datastore::redis::recorder;
 use crate::model::call::Call;
 use crate::model::effect::{Value, integer};
@@ -152,10 +153,19 @@ impl FlushCheck {
     }
 
     /// Reads the count for which the batch waits, and returns the batch's replies. `None`: it waits for none.
-    pub fn receive(&mut self, inbox: &[u8]) -> Option<(usize, Progress<'static>)> {
+    pub fn receive(
+        &mut self,
+        inbox: &[u8],
+        eviction: &mut Eviction,
+        view: &mut View,
+    ) -> Option<(usize, Progress<'static>)> {
         self.held.as_ref()?;
         let Some(info) = Frames(inbox).next() else { return Some((0, Progress::Incomplete)) };
-        self.counted = Some(count_flushes(&String::from_utf8_lossy(info)));
+        let text = String::from_utf8_lossy(info);
+        self.counted = Some(count_flushes(&text));
+        if text.contains("# Memory") {
+            eviction.read_policy(info, view);
+        }
         Some((info.len(), Progress::Executed(self.held.take()?.into())))
     }
 }
@@ -344,7 +354,9 @@ impl OutsideFlushes {
         }
         if asks {
             check.held = Some(replies.to_vec());
-            encode::command(&[&b"INFO"[..], b"commandstats"], cx.out.to_datastore.tail());
+            // A policy of eviction that an operator has just set explains a missing marker, too.
+            let words = [&b"INFO"[..], b"commandstats", b"memory"];
+            encode::command(&words[..2 + usize::from(may_explain_marker)], cx.out.to_datastore.tail());
         }
         asks
     }

@@ -45,7 +45,7 @@ impl Replica {
             true => (inbox.len(), Progress::Executed(inbox.into())),
             false => flight
                 .flush_check
-                .receive(inbox)
+                .receive(inbox, &mut self.state.eviction, &mut cx.view)
                 .unwrap_or_else(|| flight.batch.receive_within(cx.settings.limits.replies, inbox)),
         };
         match progress {
