@@ -15,6 +15,7 @@ use crate::event_loop::adoption::checks::FlowChecks as _;
 use crate::event_loop::adoption::local::LocalRoute as _;
 use crate::event_loop::adoption::reads::ClientReads as _;
 use crate::log_writer;
+use crate::net::low_memory::PieceFallback;
 use crate::net::relay;
 use crate::net::stream::Stream;
 
@@ -87,7 +88,7 @@ impl Host for EventLoop {
     }
 
     fn flush_held(client: &mut Client, registry: &Registry, pool: &mut Pool) -> std::io::Result<bool> {
-        let all = client.outbox.flush(&mut Corked(&client.stream), pool)?;
+        let all = client.outbox.flush(&mut PieceFallback(Corked(&client.stream)), pool)?;
         if !all {
             push(&client.stream)?;
         }

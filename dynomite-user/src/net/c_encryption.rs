@@ -10,6 +10,8 @@ use dynomite_protocol::peer::encryption::{CipherSettings, Encryption, SessionKey
 use dynomite_proxy::connection::buffer::read_once;
 use mio::net::TcpStream;
 
+use super::low_memory::PieceFallback;
+
 #[cfg(feature = "c-encryption")]
 fn random_key() -> Option<SessionKey> {
     let mut key = SessionKey::default();
@@ -83,7 +85,7 @@ impl EncryptedStream {
             if sent == self.unsent.len() {
                 break Ok(true);
             }
-            match self.socket.write(&self.unsent[sent..]) {
+            match PieceFallback(&self.socket).write(&self.unsent[sent..]) {
                 Ok(count) => sent += count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break Ok(false),

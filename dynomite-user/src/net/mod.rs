@@ -3,6 +3,7 @@
 
 mod c_encryption;
 pub mod listener;
+pub(crate) mod low_memory;
 pub mod open_files;
 pub mod relay;
 pub mod stream;

@@ -16,6 +16,7 @@ use rustls::{ClientConnection, ServerConfig};
 use socket2::{SockRef, TcpKeepalive};
 
 use super::c_encryption::EncryptedStream;
+use super::low_memory::PieceFallback;
 use super::tls::TlsStream;
 
 #[derive(Debug)]
@@ -262,7 +263,7 @@ impl Read for Stream {
 impl Write for Stream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Stream::Tcp(stream) => stream.write(bytes),
+            Stream::Tcp(stream) => PieceFallback(stream).write(bytes),
             Stream::Unix(stream) => stream.write(bytes),
             Stream::Tls(stream) => stream.write(bytes),
             Stream::CEncrypted(stream) => stream.write(bytes),
@@ -271,7 +272,7 @@ impl Write for Stream {
 
     fn write_vectored(&mut self, parts: &[io::IoSlice<'_>]) -> io::Result<usize> {
         match self {
-            Stream::Tcp(stream) => stream.write_vectored(parts),
+            Stream::Tcp(stream) => PieceFallback(stream).write_vectored(parts),
             Stream::Unix(stream) => stream.write_vectored(parts),
             _ => self.write(parts.iter().find(|part| !part.is_empty()).map_or(&[], |part| part)),
         }

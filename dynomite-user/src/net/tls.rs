@@ -19,6 +19,8 @@ use dynomite_tls::reason;
 use mio::net::TcpStream;
 use rustls::{ClientConnection, Connection, ServerConfig, ServerConnection};
 
+use super::low_memory::PieceFallback;
+
 pub struct TlsStream {
     pub socket: TcpStream,
     state: TlsState,
@@ -161,7 +163,7 @@ impl TlsStream {
     fn send(&mut self) -> io::Result<()> {
         let TlsState::Tls(connection) = &mut self.state else { return Ok(()) };
         while connection.wants_write() {
-            match connection.write_tls(&mut self.socket) {
+            match connection.write_tls(&mut PieceFallback(&self.socket)) {
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
@@ -267,7 +269,7 @@ impl Read for TlsStream {
 impl Write for TlsStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let TlsState::Undecided(_) | TlsState::Plain = self.state {
-            return self.socket.write(bytes);
+            return PieceFallback(&self.socket).write(bytes);
         }
         let mut done = 0;
         self.send()?;
