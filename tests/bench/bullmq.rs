@@ -29,7 +29,7 @@ struct Racks {
 impl Racks {
     fn start(name: &'static str, level: &str, adjust: impl Fn(NodeOptions) -> NodeOptions) -> Result<Racks> {
         let (datastores, directory) = (datastores(3).context("redis-server is needed")?, tempfile::tempdir()?);
-        let shape = Shape::redis(1, 3, 1)
+        let shape = Shape::plain(1, 3, 1)
             .line(&format!("state_directory: {}", directory.path().display()))
             .line(&format!("read_consistency: {level}"))
             .line(&format!("write_consistency: {level}"));
@@ -61,9 +61,7 @@ pub fn run(args: &Args) -> Result<()> {
     let mut numbers = json!({});
     for level in ["dc_one", "dc_quorum"].into_iter().filter(|level| args.wants(level)) {
         let without_log = |settings: NodeOptions| match &args.release {
-            Some(path) => {
-                NodeOptions { program: absolute(path), has_default_replication: true, ..ours(args, settings) }
-            }
+            Some(path) => NodeOptions { program: absolute(path), ..ours(args, settings) },
             None => ours(args, settings).line("replication: plain"),
         };
         let clusters = [

@@ -49,17 +49,17 @@ pub fn run(args: &Args) -> Result<()> {
         Part::AgainstC => against_c::run(args),
         Part::Forwarded => forwarded(args),
         Part::Clients => cluster_clients(args),
-        Part::Racks => replicated(args, "Three racks", &Shape::redis(1, 3, 1)),
+        Part::Racks => replicated(args, "Three racks", &Shape::plain(1, 3, 1)),
         Part::Log => log(args),
         Part::Levels => levels(args),
         Part::Local => local_clients(args),
-        Part::Twelve => replicated(args, "Twelve nodes in three racks", &Shape::redis(1, 3, 4)),
+        Part::Twelve => replicated(args, "Twelve nodes in three racks", &Shape::plain(1, 3, 4)),
     })
 }
 
 /// One rack of two nodes. A plain client asks the first one for all keys, and a client of Redis Cluster the owner of each.
 fn cluster_clients(args: &Args) -> Result<()> {
-    let shape = Shape::redis(1, 1, 2).line("hash: redis_cluster");
+    let shape = Shape::plain(1, 1, 2).line("hash: redis_cluster");
     let Some(datastores) = datastores(2) else { bail!("redis-server is needed") };
     let hosts = cluster::places(&shape);
     let settings = |(place, datastore)| cluster::settings(&shape, place, &hosts, Some(datastore));
@@ -93,7 +93,7 @@ fn cluster_clients(args: &Args) -> Result<()> {
 
 /// One rack of two nodes. The first one is asked for keys of the second.
 fn forwarded(args: &Args) -> Result<()> {
-    let shape = Shape::redis(1, 1, 2);
+    let shape = Shape::plain(1, 1, 2);
     let owned_by_the_second = |key: &str| HashKind::Murmur.token(key.as_bytes()).0 > u32::MAX / 2;
     let Some(datastores) = datastores(2) else { bail!("redis-server is needed") };
     let load =
@@ -125,7 +125,7 @@ fn levels(args: &Args) -> Result<()> {
     for (name, level, is_unix) in
         [("dc_one", "dc_one", false), ("dc_quorum", "dc_quorum", false), ("dc_quorum, unix sockets", "dc_quorum", true)]
     {
-        let shape = Shape::redis(1, 3, 1).line(&format!("read_consistency: {level}"));
+        let shape = Shape::plain(1, 3, 1).line(&format!("read_consistency: {level}"));
         places.push(start_cluster(name, &shape, &datastores, &mut rest, |number, mut settings| {
             if is_unix {
                 settings.server = format!("{}:1", sockets[number]);
@@ -144,7 +144,7 @@ fn local_clients(args: &Args) -> Result<()> {
     for datastore in &datastores {
         load(Verb::Get, 1, 1).fill(datastore.address())?;
     }
-    let shape = Shape::redis(1, 3, 1).line("read_consistency: dc_quorum").line("write_consistency: dc_quorum");
+    let shape = Shape::plain(1, 3, 1).line("read_consistency: dc_quorum").line("write_consistency: dc_quorum");
     let (mut places, mut rest) = (vec![Server::direct(&datastores[0])], Vec::new());
     for (name, is_local) in [("over TCP", false), ("local route", true)] {
         places.push(start_cluster(name, &shape, &datastores, &mut rest, |number, settings| {
@@ -225,7 +225,7 @@ fn start(args: &Args, shape: &Shape, datastores: &[Datastore], places: &mut Vec<
 /// Returns the settings of one of our nodes, with the program and the lines that the command line names.
 pub fn ours(args: &Args, mut settings: NodeOptions) -> NodeOptions {
     if let Some(program) = &args.dynomite {
-        (settings.program, settings.has_default_replication) = (absolute(program), true);
+        settings.program = absolute(program);
     }
     node::configured(args, settings)
 }

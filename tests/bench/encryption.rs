@@ -129,7 +129,7 @@ fn clients(args: &Args) -> Result<()> {
 
 /// One rack of two nodes. The first one is asked for keys of the second.
 fn links(args: &Args) -> Result<()> {
-    let shape = Shape::redis(1, 1, 2);
+    let shape = Shape::plain(1, 1, 2);
     let (Some(first), Some(second)) = (Datastore::redis(), Datastore::redis()) else { bail!("redis-server is needed") };
     let datastores = [first, second];
     let owned_by_the_second = |key: &str| HashKind::Murmur.token(key.as_bytes()).0 > u32::MAX / 2;

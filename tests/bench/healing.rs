@@ -25,7 +25,7 @@ pub fn run(args: &Args) -> Result<()> {
     machine::raise_open_files()?;
     let away = Duration::from_secs_f64(args.seconds.unwrap_or(if args.quick { 5.0 } else { 60.0 }));
     let directory = tempfile::tempdir()?;
-    let shape = Shape::redis(1, 3, 1).line(&format!("state_directory: {}", directory.path().display()));
+    let shape = Shape::plain(1, 3, 1).line(&format!("state_directory: {}", directory.path().display()));
 
     let mut scene = Scene::start(args, &shape)?;
     let mut missed = 0;

@@ -29,8 +29,8 @@ const CASES: [(&str, NewShape, usize, usize, &str, &str); 6] = [
     ("GET, forwarded", Shape::redis, 1, 2, "dc_one", "GET"),
     ("the log: SET, three racks", Shape::log, 3, 1, "dc_one", "SET"),
     ("the log: GET at `dc_quorum`", Shape::log, 3, 1, "dc_quorum", "GET"),
-    ("plain replication: SET, three racks", Shape::redis, 3, 1, "dc_one", "SET"),
-    ("plain replication: GET at `dc_quorum`", Shape::redis, 3, 1, "dc_quorum", "GET"),
+    ("plain replication: SET, three racks", Shape::plain, 3, 1, "dc_one", "SET"),
+    ("plain replication: GET at `dc_quorum`", Shape::plain, 3, 1, "dc_quorum", "GET"),
 ];
 
 pub fn run(args: &Args) -> Result<()> {

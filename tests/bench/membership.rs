@@ -75,7 +75,7 @@ fn table_memory() -> Result<f64> {
 
 pub fn join(args: &Args) -> Result<()> {
     let keys = if args.quick { 100_000 } else { 1_000_000 };
-    let shape = Shape::redis(1, 3, 1).line("enable_gossip: true").line("gos_interval: 1000");
+    let shape = Shape::plain(1, 3, 1).line("enable_gossip: true").line("gos_interval: 1000");
     let shape = shape.line("read_consistency: dc_safe_quorum").line("write_consistency: dc_safe_quorum");
     let datastores: Vec<Datastore> =
         (0..4).map(|_| Datastore::redis()).collect::<Option<_>>().context("redis-server is needed")?;
@@ -86,7 +86,7 @@ pub fn join(args: &Args) -> Result<()> {
     let start = |shape: &Shape, place: &Placement, known: &[Placement], datastore| {
         let mut settings = cluster::settings(shape, place, known, Some(datastore));
         if let Some(program) = &args.dynomite {
-            (settings.program, settings.has_default_replication) = (absolute(program), true);
+            settings.program = absolute(program);
         }
         Node::start_unchecked(node::configured(args, settings))
     };

@@ -46,7 +46,7 @@ pub fn run(args: &Args) -> Result<()> {
                 format!("read_consistency: {level}"),
                 format!("write_consistency: {level}"),
             ];
-            let cluster = start(args, Shape { lines: lines.into(), ..Shape::newer_memcached(1, 3, 1) })?;
+            let cluster = start(args, Shape { lines: lines.into(), ..Shape::memcached_log(1, 3, 1) })?;
             let asked = if replication == "log" { (cluster.until_led() + 2) % 3 } else { 2 };
             fill(&cluster.members[asked].node)?;
             let parts = cluster.members.into_iter().filter_map(|member| Some((member.node, member.datastore?)));

@@ -108,7 +108,7 @@ impl Sides {
             let seeds: Vec<Placement> = places.iter().zip(&relays).map(seed).collect();
             let mut settings = cluster::settings(&shape, place, &seeds, Some(&datastore));
             if let Some(program) = &args.dynomite {
-                (settings.program, settings.has_default_replication) = (absolute(program), true);
+                settings.program = absolute(program);
             }
             let node = Node::start_unchecked(node::configured(args, settings));
             Ok(Member { place: place.clone(), node, datastore: Some(datastore) })

@@ -38,7 +38,7 @@ pub fn run(args: &Args) -> Result<()> {
 pub fn ours(args: &Args, datastore: &Datastore) -> NodeOptions {
     let mut settings = NodeOptions::before(datastore);
     if let Some(program) = &args.dynomite {
-        (settings.program, settings.has_default_replication) = (absolute(program), true);
+        settings.program = absolute(program);
     }
     configured(args, settings)
 }

@@ -50,7 +50,7 @@ impl Scene {
         for (place, datastore) in hosts.iter().zip(&datastores) {
             let mut settings = cluster::settings(shape, place, &hosts, Some(datastore));
             if let Some(program) = &args.dynomite {
-                (settings.program, settings.has_default_replication) = (absolute(program), true);
+                settings.program = absolute(program);
             }
             nodes.push(Node::start_unchecked(node::configured(args, settings)));
         }

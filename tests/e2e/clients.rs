@@ -106,10 +106,10 @@ fn clients_of_redis_cluster() {
     if let Some(python) = python("redis") {
         let before = asked();
         check(python, "redis_py_cluster.py", node);
-        // Each of some 300 writes goes to the other rack. Two of three reads would be passed on, too, and some are when a
-        // datastore is slow.
-        let asked = asked() - before;
-        assert!((300..420).contains(&asked), "{asked} requests between nodes");
+        // Without the log, each of some 300 writes is a request to the other rack. Two of three reads would be passed on,
+        // too, and some are when a datastore is slow.
+        let (asked, writes) = (asked() - before, if node.has_log() { 0 } else { 300 });
+        assert!((writes..writes + 120).contains(&asked), "{asked} requests between nodes");
     }
     if let Some(command) = ioredis_command() {
         check(command, "ioredis_cluster.js", node);

@@ -92,7 +92,7 @@ fn a_cluster_with_tls() {
 fn a_datastore_is_filled_in_a_cluster_with_tls_and_a_password() {
     let certificates = Certificates::new();
     let lines = ["secure_server_option: all", "enable_gossip: true", "gos_interval: 1000", "requirepass: secret"];
-    let shape = lines.iter().fold(Shape::redis(1, 2, 1), |shape, line| shape.line(line));
+    let shape = lines.iter().fold(Shape::plain(1, 2, 1), |shape, line| shape.line(line));
     let directory = tempfile::tempdir().expect("a directory");
     let socket = directory.path().join("redis").display().to_string();
     let options = ["--requirepass", "secret", "--unixsocket", &socket];

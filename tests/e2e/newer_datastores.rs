@@ -133,7 +133,7 @@ fn the_log_replicates_them_without_copying_a_key() {
 fn plain_replication_passes_on_their_results() {
     with_newer(|| {
         for level in ["dc_one", "dc_safe_quorum"] {
-            let Some(cluster) = start(Shape::redis(1, 3, 1), level) else { return };
+            let Some(cluster) = start(Shape::plain(1, 3, 1), level) else { return };
             check_ways(&cluster, &[ALONE, QUEUED, WATCHED]);
         }
     });
@@ -205,7 +205,7 @@ fn at_each_node<T: Send>(cluster: &Cluster, act: impl Fn(usize, &mut Client) -> 
 fn a_condition_has_one_winner() {
     with_newer(|| {
         for (has_log, level) in [(true, "dc_one"), (false, "dc_quorum")] {
-            let shape = if has_log { Shape::log(1, 3, 1) } else { Shape::redis(1, 3, 1) };
+            let shape = if has_log { Shape::log(1, 3, 1) } else { Shape::plain(1, 3, 1) };
             let Some(cluster) = start(shape, level) else { return };
             let mut lines = vec!["SET s# @ IFEQ old"];
             if has_log {
@@ -229,7 +229,7 @@ fn a_condition_has_one_winner() {
 #[test]
 fn plain_replication_puts_a_late_entry_in_its_place() {
     with_newer(|| {
-        let Some(cluster) = start(Shape::redis(1, 3, 1), "dc_safe_quorum") else { return };
+        let Some(cluster) = start(Shape::plain(1, 3, 1), "dc_safe_quorum") else { return };
         at_each_node(&cluster, |_, client| {
             (0..100).map(|_| client.ask("XADD x * f v")).for_each(|reply| assert!(!reply.is_error(), "{reply:?}"));
         });

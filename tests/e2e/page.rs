@@ -66,7 +66,7 @@ fn the_page_shows_the_cluster() {
 #[test]
 fn the_page_puts_a_lost_node_first() {
     let Some(browser) = browser("page_outage.js") else { return };
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 3, 1)) else { return };
     let mut client = cluster.client(0);
     (0..25).for_each(|key| assert_eq!(client.ask(&format!("SET key{key} value")), Value::ok()));
     cluster.until_equal();

@@ -32,7 +32,7 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// A cluster whose nodes use their embedded datastores.
+    /// A cluster whose nodes use their embedded datastores, and therefore plain replication.
     pub fn embedded(datacenters: usize, racks: usize, nodes: usize) -> Shape {
         Shape {
             datacenters,
@@ -46,28 +46,30 @@ impl Shape {
         }
     }
 
+    /// A cluster with the default replication: the log if it has replicas. The log is only in memory, unless a test adds
+    /// `state_directory`. The test must also pass with plain replication, which `cargo xtask test --plain` gives it.
     pub fn redis(datacenters: usize, racks: usize, nodes: usize) -> Shape {
         Shape { embedded: false, ..Shape::embedded(datacenters, racks, nodes) }
     }
 
-    /// A cluster with the default replication, which is the log. The log is only in memory, unless a test adds `state_directory`.
+    /// The same for a test that needs the log.
     pub fn log(datacenters: usize, racks: usize, nodes: usize) -> Shape {
         Shape::redis(datacenters, racks, nodes).line("replication: auto")
     }
 
-    /// A cluster of the system's memcached, with plain replication whatever its version is.
-    pub fn memcached(datacenters: usize, racks: usize, nodes: usize) -> Shape {
-        Shape { kind: Kind::Memcached, ..Shape::redis(datacenters, racks, nodes) }
+    /// The same for a test that needs plain replication.
+    pub fn plain(datacenters: usize, racks: usize, nodes: usize) -> Shape {
+        Shape::redis(datacenters, racks, nodes).line("replication: plain")
     }
 
-    /// A cluster of a memcached that can have the log, with plain replication.
-    pub fn newer_memcached(datacenters: usize, racks: usize, nodes: usize) -> Shape {
-        Shape { has_newer_memcached: true, ..Shape::memcached(datacenters, racks, nodes) }
+    /// A cluster of the system's memcached, which may be too old for the log.
+    pub fn plain_memcached(datacenters: usize, racks: usize, nodes: usize) -> Shape {
+        Shape { kind: Kind::Memcached, ..Shape::plain(datacenters, racks, nodes) }
     }
 
     /// The same as `log`, for memcached.
     pub fn memcached_log(datacenters: usize, racks: usize, nodes: usize) -> Shape {
-        Shape::newer_memcached(datacenters, racks, nodes).line("replication: auto")
+        Shape { kind: Kind::Memcached, has_newer_memcached: true, ..Shape::log(datacenters, racks, nodes) }
     }
 
     #[must_use]
@@ -207,10 +209,7 @@ impl Cluster {
     pub fn until_led(&self) -> usize {
         let mut leader = None;
         until("every node is ready and has a leader", || {
-            let log = |member: &Member| {
-                serde_json::from_str::<serde_json::Value>(&member.node.get("/info")).unwrap()["log"].take()
-            };
-            let logs: Vec<_> = self.members.iter().map(log).collect();
+            let logs: Vec<_> = self.members.iter().map(|member| member.node.log_figures()).collect();
             leader = self.members.iter().position(|member| logs[0]["leader"] == member.node.peer_address().to_string());
             leader.is_some() && logs.iter().all(|log| log["ready"] == 1 && log["has_leader"] == 1)
         });

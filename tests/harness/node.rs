@@ -19,6 +19,9 @@ use crate::process::Process;
 use crate::resp::Value;
 use crate::until::{TIMEOUT, until};
 
+/// Of several lines with this option, the last one counts.
+const REPLICATION: &str = "replication: ";
+
 /// The configuration of a node. The defaults suit a single node.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
@@ -36,8 +39,6 @@ pub struct NodeOptions {
     pub program: PathBuf,
     /// The program is a C Dynomite: options that it does not know are left out.
     pub of_c: bool,
-    /// The file leaves out `replication`, which earlier releases do not know.
-    pub has_default_replication: bool,
     /// The network namespace in which it runs, if not that of the test.
     pub netns: Option<Arc<Netns>>,
     /// The node runs by these files instead of `yaml`.
@@ -68,7 +69,6 @@ impl NodeOptions {
             variables: Vec::new(),
             program: dynomite(),
             of_c: false,
-            has_default_replication: false,
             netns: None,
             init: None,
         }
@@ -118,17 +118,17 @@ impl NodeOptions {
         if !given("prefer_unix_socket:") && !self.of_c {
             yaml.push_str("  prefer_unix_socket: false\n");
         }
-        // Most tests look into the datastores, or write to them directly, to check plain replication.
-        // `DYNOMITE_REPLICATION=auto` shows which of them hold with the log.
-        if !given("replication:") && !self.of_c && !self.has_default_replication {
-            let replication = std::env::var("DYNOMITE_REPLICATION").unwrap_or_else(|_| "plain".into());
-            yaml.push_str(&format!("  replication: {replication}\n"));
+        // The default gives a cluster the log wherever that is possible. `cargo xtask test --plain` sets the variable.
+        let chosen = self.lines.iter().rev().find_map(|line| line.strip_prefix(REPLICATION)).map(str::to_owned);
+        if let Some(replication) = chosen.or_else(|| std::env::var("DYNOMITE_REPLICATION").ok()).filter(|_| !self.of_c)
+        {
+            yaml.push_str(&format!("  {REPLICATION}{replication}\n"));
         }
         // Several workers even where the default is one, so that data shared between workers is always tested.
         if !given("workers:") && !self.of_c {
             yaml.push_str("  workers: 2\n");
         }
-        for line in &self.lines {
+        for line in self.lines.iter().filter(|line| !line.starts_with(REPLICATION)) {
             yaml.push_str(&format!("  {}\n", line.replace("{host}", &host.to_string())));
         }
         yaml
@@ -287,6 +287,16 @@ impl Node {
         let page = self.get("/metrics");
         let line = page.lines().find(|line| line.split(['{', ' ']).next() == Some(name))?;
         line.rsplit(' ').next()?.parse().ok()
+    }
+
+    pub fn has_log(&self) -> bool {
+        self.log_figures()["enabled"] == 1
+    }
+
+    /// Returns the section `log` of the stats document.
+    #[track_caller]
+    pub fn log_figures(&self) -> serde_json::Value {
+        serde_json::from_str::<serde_json::Value>(&self.get("/info")).expect("it is JSON")["log"].take()
     }
 
     /// Returns true if the log uses the newest version that this node knows.

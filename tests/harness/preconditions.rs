@@ -46,8 +46,7 @@ impl Cluster {
         for node in self.members.iter().map(|member| &member.node) {
             until("a node has joined", || !node.get("/state/get_state").contains("JOINING"));
             until("a node's log has its leaders and its newest version", || {
-                let info: serde_json::Value = serde_json::from_str(&node.get("/info")).expect("it is JSON");
-                let log = &info["log"];
+                let log = node.log_figures();
                 // A node without other members keeps the oldest version, because it may yet meet an earlier release.
                 let has_version = log["version"] == log["version_max"] || self.members.len() == 1;
                 log["enabled"] != 1 || log["ready"] == 1 && log["has_leader"] == 1 && has_version
@@ -63,7 +62,7 @@ impl Cluster {
 fn has_open_plain_peer_port(node: &Node) -> bool {
     let yaml = node.settings.yaml();
     let is_restricted = ["secure_server_option:", "peer_allow:"].iter().any(|option| yaml.contains(option));
-    node.settings.init.is_none() && yaml.contains("replication: plain") && !is_restricted
+    node.settings.init.is_none() && !is_restricted && !node.has_log()
 }
 
 /// Returns a number from the reply to INFO.

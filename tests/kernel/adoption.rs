@@ -11,18 +11,26 @@ use dynomite_tests::{Client, Datastore, Host, Kind, Node, NodeOptions, SetOnDrop
 
 use crate::{FORCED, Served, adopted, count, node, node_before, real_or_emulated, verdicts};
 
-/// Other replicas confirm a write before the local datastore has read it, because many other writes are queued there.
+/// With the log, the kernel answers only some time after the datastore has caught up.
 #[test]
 fn a_client_reads_its_own_writes_whatever_our_datastore_has_to_do() {
-    let rounds = real_or_emulated(50, 5);
+    check_own_writes(Shape::log(1, 3, 1), 5, true);
+}
+
+/// On an emulated machine, ten reads may be over before the kernel answers again.
+#[test]
+fn a_client_of_a_plain_cluster_reads_its_own_writes() {
+    check_own_writes(Shape::plain(1, 3, 1), real_or_emulated(50, 5), real_or_emulated(false, true));
+}
+
+/// Other replicas confirm a write before the local datastore has read it, because many other writes are queued there.
+fn check_own_writes(shape: Shape, rounds: u64, waits_for_kernel: bool) {
     let _alone = crate::alone();
-    let shape = Shape::redis(1, 3, 1)
-        .line(FORCED)
-        .line("read_consistency: DC_ONE")
-        .line("write_consistency: DC_QUORUM")
-        .line("workers: 1");
+    let shape =
+        shape.line(FORCED).line("read_consistency: DC_ONE").line("write_consistency: DC_QUORUM").line("workers: 1");
     let (Some(_), Some(cluster)) = (crate::cgroup(), Cluster::start(shape)) else { return };
-    let member = &cluster.members[0];
+    // A pause of the leader's datastore would fail the writes.
+    let member = &cluster.members[if cluster.members[0].node.has_log() { (cluster.until_led() + 1) % 3 } else { 0 }];
     let datastore = member.datastore.as_ref().expect("a Redis of its own");
     let mut others = member.node.client();
     let mut client = adopted(&member.node);
@@ -39,8 +47,7 @@ fn a_client_reads_its_own_writes_whatever_our_datastore_has_to_do() {
         assert_eq!(client.reply(), Value::bulk(&value), "round {round}");
         let mut read = || (0..10).for_each(|_| assert_eq!(client.ask("GET mine"), Value::bulk(&value)));
         read();
-        // On an emulated machine, ten reads may be over before the kernel answers again.
-        let routed_min = real_or_emulated(0, routed + 6 * (round + 1));
+        let routed_min = if waits_for_kernel { routed + 6 * (round + 1) } else { 0 };
         while verdicts(&member.node, "routed") < routed_min {
             until("the kernel answers again", || {
                 let before = verdicts(&member.node, "routed");

@@ -107,7 +107,7 @@ fn the_kernel_reads_what_its_client_has_written_through_the_log() {
 #[test]
 fn another_rack_answers_when_memcached_does_not() {
     check(
-        Shape::memcached(1, 3, 1),
+        Shape::plain_memcached(1, 3, 1),
         ["set k 0 0 5\r\nvalue\r\n", "STORED\r\n"],
         ["get k\r\n", "VALUE k 0 5\r\nvalue\r\nEND\r\n"],
     );

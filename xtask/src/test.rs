@@ -42,6 +42,9 @@ pub struct Args {
     /// Install the tools of all tests, and fail if a test is skipped that tests/skips.txt does not list
     #[arg(long)]
     strict: bool,
+    /// Give plain replication to the clusters that have the log by default
+    #[arg(long)]
+    plain: bool,
     /// The most tests that run at once [default: four for each core]
     #[arg(long, short)]
     jobs: Option<NonZeroUsize>,
@@ -112,7 +115,7 @@ pub fn run(args: Args) -> Result<()> {
     let daemon = if arch == Arch::Native { built.daemon } else { arm::emulated(&built.daemon)? };
     let daemon = env::var_os(BINARY).map_or(Ok(daemon), std::path::absolute).context(BINARY)?;
     let with_environment = |mut command: Command| {
-        command.env(BINARY, &daemon);
+        command.env(BINARY, &daemon).envs(args.plain.then_some(("DYNOMITE_REPLICATION", "plain")));
         command.env(SEED, seed.to_string()).env("PROPTEST_RNG_SEED", seed.to_string());
         command
     };

@@ -334,7 +334,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Connections to each peer of another datacenter, of each worker.",
                 |config, value| config.remote_peer_connections = value.number();
             "conn_msg_rate" Count(0, MAX), Is("50000"),
-                "Requests a second on one connection to another datacenter. 0: no limit.",
+                "Requests a second on one connection to another datacenter. The log is not limited. 0: no limit.",
                 |config, value| config.conn_msg_rate = value.number();
             "enable_gossip" Flag, Is("false"),
                 "Exchange the list of members with other nodes. dyn_seeds are then the first ones to ask.",

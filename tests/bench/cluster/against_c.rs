@@ -29,7 +29,7 @@ fn start_c(
     let datastores: Option<Vec<_>> = (0..3).map(|_| Datastore::start_with(Kind::Redis, options)).collect();
     let datastores = datastores.context("redis-server is needed")?;
     let nodes =
-        start_nodes(&at_quorum(Shape::redis(1, 3, 1)), &datastores, |_, settings| settings.of_c(program.clone()));
+        start_nodes(&at_quorum(Shape::plain(1, 3, 1)), &datastores, |_, settings| settings.of_c(program.clone()));
     Ok((server_at(name, (nodes, FOLLOWER), &datastores, rest), datastores))
 }
 

@@ -47,7 +47,7 @@ pub fn run(args: &Args) -> Result<()> {
     let (direct, (replicated, _processes)) =
         (Datastore::redis().context("redis-server is needed")?, with_replicas(Ok)?);
     let (mut places, mut rest, mut kept) = (vec![Server::direct(&direct), replicated], Vec::new(), Vec::new());
-    let plain = at_quorum(Shape::redis(1, 3, 1));
+    let plain = at_quorum(Shape::plain(1, 3, 1));
     let mut start = |name, shape: Shape, adjust: &dyn Fn(NodeOptions) -> NodeOptions| -> Result<[i32; 2]> {
         let datastores = datastores(3).context("redis-server is needed")?;
         let nodes = start_nodes(&shape, &datastores, |_, settings| adjust(settings));
@@ -63,7 +63,7 @@ pub fn run(args: &Args) -> Result<()> {
     match &args.release {
         Some(program) => start("the release", plain.line("workers: 1"), &|settings| NodeOptions {
             program: absolute(program),
-            has_default_replication: true,
+
             ..settings
         })?,
         None => start("plain replication", plain.line("workers: 1").line("replication: plain"), &|settings| {

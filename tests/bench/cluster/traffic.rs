@@ -33,7 +33,7 @@ pub fn run(args: &Args) -> Result<()> {
     let mut rows = vec![of_redis()?];
     if let Some(program) = &args.c_dynomite {
         let of_c = |settings: NodeOptions| settings.of_c(absolute(program));
-        rows.extend(of_nodes(&at_quorum(Shape::redis(1, 3, 1)), of_c, &[("C Dynomite", FOLLOWER)])?);
+        rows.extend(of_nodes(&at_quorum(Shape::plain(1, 3, 1)), of_c, &[("C Dynomite", FOLLOWER)])?);
     }
     let at_both = [("the log, at a follower", FOLLOWER), ("the log, at the leader", 0)];
     for (line, asked) in [(None, &at_both[..]), (Some(DC_ONE_READS), &[("the log, `dc_one` reads", FOLLOWER)])] {

@@ -10,7 +10,7 @@ const MISSED: usize = 3000;
 const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 fn three_racks(line: &str) -> Option<Cluster> {
-    Cluster::start(Shape::redis(1, 3, 1).line(line))
+    Cluster::start(Shape::plain(1, 3, 1).line(line))
 }
 
 /// Stops a member, lets a client of another one do something, and starts it again.
@@ -85,7 +85,7 @@ fn a_client_that_watches_keys_sees_what_is_compared() {
 
 #[test]
 fn functions_that_were_loaded_meanwhile_are_there() {
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 2)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 2, 2)) else { return };
     if cluster.datastores()[0].ask("FUNCTION STATS").is_error() {
         return skip("this Redis has no functions");
     }
@@ -105,7 +105,7 @@ fn functions_that_were_loaded_meanwhile_are_there() {
 /// Nodes that wait for each other's data are not read for half a minute.
 #[test]
 fn a_new_cluster_has_lost_nothing() {
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 2)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 2, 2)) else { return };
     // The keys of other owners are no sign of a loss either.
     assert_eq!(cluster.client(0).ask("SET k 1"), Value::ok());
     let empty = 1 - cluster.owners("k")[0];

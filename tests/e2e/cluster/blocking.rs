@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use dynomite_tests::preconditions::info;
 use dynomite_tests::{Client, Cluster, Shape, Value, until};
 
 /// Elements that clients of every node push.
@@ -75,15 +76,11 @@ fn until_blocked(datastores: &mut [Client], clients: usize) {
 fn a_client_that_disconnects_takes_nothing() {
     let Some(cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
     let mut datastores = cluster.datastores();
-    let waiting: Vec<Client> = (0..3)
-        .map(|member| {
-            let mut client = cluster.client(member);
-            client.send(b"BLPOP q 0\r\n");
-            client
-        })
-        .collect();
-    until_blocked(&mut datastores, 3);
+    let waiting: Vec<Client> = cluster.members.iter().map(|member| member.node.blocked_client("BLPOP q 0")).collect();
     drop(waiting);
+    for member in 0..3 {
+        until("no client waits", || info(&mut cluster.client(member), "blocked_clients") == 0);
+    }
     until_blocked(&mut datastores, 0);
     assert_eq!(cluster.client(0).ask("RPUSH q a"), Value::Integer(1));
     for datastore in &mut datastores {
@@ -124,7 +121,7 @@ fn a_client_that_is_unblocked_loses_nothing() {
 
 #[test]
 fn a_client_goes_on_waiting_when_a_replica_is_lost() {
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 3, 1)) else { return };
     let mut datastores = cluster.datastores();
     // Its own node is not the one where it waits.
     let mut waiting = cluster.client(2);

@@ -230,7 +230,7 @@ fn a_node_that_answers_no_greeting_is_not_asked_anything() {
 
 #[test]
 fn memcached_pools_greet_too() {
-    let shape = one_worker(Shape::memcached(1, 2, 1));
+    let shape = one_worker(Shape::plain_memcached(1, 2, 1));
     let Some(cluster) = dynomite_tests::Cluster::start(shape) else { return };
     assert_eq!(cluster.shape.kind, Kind::Memcached);
     let mut client = cluster.client(0);

@@ -14,7 +14,7 @@ fn is_ready(node: &Node) -> bool {
 
 /// Three racks whose datastores all have `k` with the value `old`.
 fn three_racks(lines: &[&str]) -> Option<Cluster> {
-    let cluster = Cluster::start(lines.iter().fold(Shape::redis(1, 3, 1), |shape, line| shape.line(line)))?;
+    let cluster = Cluster::start(lines.iter().fold(Shape::plain(1, 3, 1), |shape, line| shape.line(line)))?;
     let line = (1..KEYS).fold("MSET k old".to_owned(), |line, key| line + &format!(" {key} {key}"));
     for mut datastore in cluster.datastores() {
         assert_eq!(datastore.ask(&line), Value::ok());
@@ -199,7 +199,7 @@ fn commands_that_the_datastore_denies_are_named_until_it_allows_them() {
 
 #[test]
 fn keys_of_a_neighbour_are_no_sign_of_a_loss() {
-    let shape = Shape::redis(1, 1, 2);
+    let shape = Shape::plain(1, 1, 2);
     let places = places(&shape);
     let (Some(first), Some(second)) = (Datastore::redis(), Datastore::redis()) else { return };
     assert_eq!(first.client().ask("SET k v"), Value::ok());

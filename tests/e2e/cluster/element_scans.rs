@@ -24,7 +24,7 @@ fn count_distinct(found: &[Value]) -> usize {
 
 #[test]
 fn a_pool_may_send_each_step_to_another_node() {
-    for shape in [Shape::log(1, 3, 2), Shape::log(2, 1, 1), Shape::redis(1, 3, 1)] {
+    for shape in [Shape::log(1, 3, 2), Shape::log(2, 1, 1), Shape::plain(1, 3, 1)] {
         let Some(cluster) = Cluster::start(shape) else { return };
         fill(&cluster);
         let mut pool: Vec<_> = (0..cluster.members.len()).map(|at| cluster.client(at)).collect();

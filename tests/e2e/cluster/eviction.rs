@@ -145,7 +145,7 @@ fn a_policy_that_evicts_at_once_causes_no_copies() {
 /// The first comparison is due 30 seconds after the start.
 #[test]
 fn plain_replication_does_not_compare_a_cache() {
-    let start = || Cluster::start(Shape::redis(1, 2, 1)).inspect(|cluster| _ = cluster.client(0).ask("SET k v"));
+    let start = || Cluster::start(Shape::plain(1, 2, 1)).inspect(|cluster| _ = cluster.client(0).ask("SET k v"));
     let (Some(cache), Some(store)) = (start(), start()) else { return };
     assert_eq!(cache.datastores()[1].ask("CONFIG SET maxmemory 100mb maxmemory-policy allkeys-lru"), Value::ok());
     let has_compared = |cluster: &Cluster| cluster.members.iter().all(|member| member.node.stat("compared_at") > 0);

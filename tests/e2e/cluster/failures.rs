@@ -91,13 +91,24 @@ fn a_stalled_node_delays_no_quorum_request() {
 
 #[test]
 fn reads_fail_over_to_another_rack_at_dc_one() {
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 2).line("timeout: 1000")) else { return };
+    // Only the dead node knows whether it has executed a write, so the write that each of the two clients has sent may fail.
+    check_failover_at_dc_one(Shape::log(1, 2, 2), 2);
+}
+
+#[test]
+fn plain_reads_and_writes_fail_over_to_another_rack_at_dc_one() {
+    check_failover_at_dc_one(Shape::plain(1, 2, 2), 0);
+}
+
+fn check_failover_at_dc_one(shape: Shape, failed_writes_max: usize) {
+    let Some(mut cluster) = Cluster::start(shape.line("timeout: 1000")) else { return };
     // All requests go through one node of the first rack; its neighbour there dies.
     let load = under_load(&mut cluster, &[0], |cluster, load| {
         cluster.members[1].node.kill();
         load.until_answered(2000);
     });
-    assert_eq!(load.errors(), Vec::<String>::new());
+    let errors = load.errors();
+    assert!(errors.len() <= failed_writes_max && errors.iter().all(|error| error.starts_with("SET ")), "{errors:?}");
     assert!(cluster.members[0].node.stat("reads_failed_over") < 50, "the plan avoids who is down");
     cluster.members[1].node.restart();
     cluster.until_connected();
@@ -106,7 +117,7 @@ fn reads_fail_over_to_another_rack_at_dc_one() {
 
 #[test]
 fn without_a_quorum_there_are_errors_that_say_so_and_at_once() {
-    let Some(mut cluster) = Cluster::start(quorum(Shape::redis(1, 3, 1))) else { return };
+    let Some(mut cluster) = Cluster::start(quorum(Shape::plain(1, 3, 1))) else { return };
     let load = under_load(&mut cluster, &[0], |cluster, load| {
         cluster.members[1].node.kill();
         cluster.members[2].node.kill();
@@ -144,7 +155,8 @@ fn another_datacenter_that_is_away_is_not_waited_for() {
     });
     assert_eq!(load.errors(), Vec::<String>::new());
     assert!(load.slowest() < Duration::from_millis(900), "an answer took {:?}", load.slowest());
-    assert!(cluster.members[0].node.stat("remote_peer_dropped_requests") > 0);
+    let node = &cluster.members[0].node;
+    assert!(node.has_log() || node.stat("remote_peer_dropped_requests") > 0);
     // New writes arrive there.
     assert_eq!(cluster.client(0).ask("SET after v"), Value::ok());
     let mut far = cluster.datastores().remove(1);

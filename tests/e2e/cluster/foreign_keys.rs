@@ -110,7 +110,7 @@ fn a_listing_in_a_script_is_counted() {
 fn cleanup_deletes_only_what_the_owner_has() {
     let (other_value, other_deadline) = (&["of the owner"][..], &["of the script", "EX", "900"][..]);
     for (has_log, of_owner) in [(true, other_value), (true, other_deadline), (false, other_value)] {
-        let shape = if has_log { Shape::log(1, 2, 2) } else { Shape::redis(1, 2, 2) };
+        let shape = if has_log { Shape::log(1, 2, 2) } else { Shape::plain(1, 2, 2) };
         let Some(cluster) = Cluster::start(at_quorum(shape)) else { return };
         if has_log {
             cluster.until_led();

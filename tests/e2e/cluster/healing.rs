@@ -98,7 +98,7 @@ fn check(shape: Shape, away: usize, leave: impl FnOnce(&mut Cluster), back: impl
 #[test]
 fn a_node_that_was_away_is_equal_again() {
     check(
-        Shape::redis(1, 3, 1),
+        Shape::plain(1, 3, 1),
         2,
         |cluster| cluster.members[2].node.kill(),
         |cluster| cluster.members[2].node.restart(),
@@ -113,14 +113,14 @@ fn a_replaced_process_takes_part_in_healing() {
         cluster.members[1].node.replace().expect("another process serves");
         cluster.members[2].node.kill();
     };
-    check(Shape::redis(1, 3, 1), 2, leave, |cluster| cluster.members[2].node.restart());
+    check(Shape::plain(1, 3, 1), 2, leave, |cluster| cluster.members[2].node.restart());
 }
 
 /// The node that keeps the hints is killed as well. It has them in its file.
 #[test]
 fn hints_survive_a_killed_coordinator() {
     let directory = tempfile::tempdir().expect("a directory");
-    let shape = Shape::redis(1, 2, 1).line(&format!("state_directory: {}", directory.path().display()));
+    let shape = Shape::plain(1, 2, 1).line(&format!("state_directory: {}", directory.path().display()));
     let Some(mut cluster) = Cluster::start(shape) else { return };
     cluster.members[1].node.kill();
     let mut client = cluster.client(0);
@@ -145,7 +145,7 @@ fn hints_survive_a_killed_coordinator() {
 
 #[test]
 fn a_datastore_that_is_restarted_empty_grants_no_lock_that_is_taken() {
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 3, 1)) else { return };
     let mut client = cluster.client(0);
     let mut granted = || (0..30).filter(|key| client.ask(&format!("SET lock{key} owner NX")) == Value::ok()).count();
     assert_eq!(granted(), 30);
@@ -159,7 +159,7 @@ fn a_datastore_that_is_restarted_empty_grants_no_lock_that_is_taken() {
 
 #[test]
 fn deleted_keys_do_not_return_with_an_old_snapshot() {
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 3, 1)) else { return };
     let has =
         |cluster: &Cluster, keys| cluster.datastores().iter_mut().all(|one| one.ask("DBSIZE") == Value::Integer(keys));
     let mut client = cluster.client(0);
@@ -189,13 +189,13 @@ fn check_return(shape: Shape, meanwhile: impl FnOnce(&mut Cluster)) {
 
 #[test]
 fn a_node_without_a_file_passes_its_hints_on_when_it_stops() {
-    check_return(Shape::redis(1, 3, 1), |cluster| _ = cluster.members[0].node.stop());
+    check_return(Shape::plain(1, 3, 1), |cluster| _ = cluster.members[0].node.stop());
 }
 
 #[test]
 fn a_replica_whose_hints_were_lost_is_rebuilt_before_it_is_read() {
     let directory = tempfile::tempdir().expect("a directory");
-    check_return(Shape::redis(1, 3, 1).line(&format!("state_directory: {}", directory.path().display())), |cluster| {
+    check_return(Shape::plain(1, 3, 1).line(&format!("state_directory: {}", directory.path().display())), |cluster| {
         let node = &mut cluster.members[0].node;
         node.kill();
         let files = std::fs::read_dir(directory.path()).expect("a directory").flatten();
@@ -213,7 +213,7 @@ fn a_replica_whose_hints_were_lost_is_rebuilt_before_it_is_read() {
 #[test]
 fn a_node_that_has_lost_its_hints_does_not_overrule_the_other_replicas() {
     let directory = tempfile::tempdir().expect("a directory");
-    let shape = Shape::redis(1, 3, 1).line(&format!("state_directory: {}", directory.path().display()));
+    let shape = Shape::plain(1, 3, 1).line(&format!("state_directory: {}", directory.path().display()));
     let Some(mut cluster) = Cluster::start(shape) else { return };
     cluster.members[0].node.kill();
     let mut datastores = cluster.datastores();
@@ -232,7 +232,7 @@ fn a_node_that_has_lost_its_hints_does_not_overrule_the_other_replicas() {
 /// A program has changed datastores without their nodes.
 #[test]
 fn replicas_are_compared_and_the_odd_one_is_repaired() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 3, 1).line("read_consistency: dc_quorum")) else { return };
+    let Some(cluster) = Cluster::start(Shape::plain(1, 3, 1).line("read_consistency: dc_quorum")) else { return };
     let mut client = cluster.client(0);
     for number in 0..1000 {
         assert_eq!(client.ask(&format!("SET k{number} {number}")), Value::ok());
@@ -293,7 +293,7 @@ fn replicas_are_compared_and_the_odd_one_is_repaired() {
 /// Too much was missed: the node is compared with a replica that has everything.
 #[test]
 fn a_node_that_was_away_too_long_is_compared() {
-    let shape = Shape::redis(1, 2, 1).line("hints_bytes_max: 1000");
+    let shape = Shape::plain(1, 2, 1).line("hints_bytes_max: 1000");
     let Some(mut cluster) = Cluster::start(shape) else { return };
     let mut client = cluster.client(0);
     for number in 0..500 {
@@ -326,7 +326,7 @@ fn a_node_that_was_away_too_long_is_compared() {
 /// A comparison may take hours.
 #[test]
 fn missed_writes_are_healed_during_a_comparison() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1)) else { return };
+    let Some(cluster) = Cluster::start(Shape::plain(1, 2, 1)) else { return };
     let (mut datastores, [first, second]) = (cluster.datastores(), [0, 1].map(|at| &cluster.members[at].node));
     until("both are known to be complete", || [first, second].iter().all(|node| node.get("/v1/hints").contains("[]")));
     // Keys that differ are looked at several times, with pauses.
@@ -342,7 +342,7 @@ fn missed_writes_are_healed_during_a_comparison() {
 
 #[test]
 fn memcached_gets_what_it_has_missed() {
-    let Some(mut cluster) = Cluster::start(Shape::memcached(1, 3, 1)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain_memcached(1, 3, 1)) else { return };
     let mut client = cluster.client(0);
     for number in 0..100 {
         assert_eq!(client.memcache(&format!("set k{number} 7 0 3\r\nold")), "STORED\r\n");
@@ -376,7 +376,7 @@ fn memcached_gets_what_it_has_missed() {
 #[test]
 fn a_datastore_that_has_lost_its_data_gets_them_back() {
     let directory = "state_directory: /proc/no/such/directory";
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1).line(directory)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 3, 1).line(directory)) else { return };
     let mut client = cluster.client(1);
     for number in 0..500 {
         assert_eq!(client.ask(&format!("SET k{number} {number}")), Value::ok());
@@ -401,7 +401,7 @@ fn a_datastore_that_has_lost_its_data_gets_them_back() {
 /// An operator sees how far a repair is, and can end it.
 #[test]
 fn a_repair_is_a_job() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1)) else { return };
+    let Some(cluster) = Cluster::start(Shape::plain(1, 2, 1)) else { return };
     let (mut client, node) = (cluster.client(0), &cluster.members[0].node);
     // Comparing them takes some time.
     for number in 0..10 {
@@ -427,7 +427,7 @@ fn a_repair_is_a_job() {
 /// A node that has moved still has the keys of its former range.
 #[test]
 fn only_keys_that_a_node_owns_show_that_its_sources_have_lost_data() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 2).line("compare_percent: 0")) else { return };
+    let Some(cluster) = Cluster::start(Shape::plain(1, 2, 2).line("compare_percent: 0")) else { return };
     let (node, mut datastores) = (&cluster.members[0].node, cluster.datastores());
     let keys = (0..400).map(|number| format!("k{number}"));
     let (own, foreign): (Vec<_>, Vec<_>) = keys.partition(|key| cluster.owners(key)[0] == 0);
@@ -449,7 +449,7 @@ fn only_keys_that_a_node_owns_show_that_its_sources_have_lost_data() {
 
 #[test]
 fn no_datastore_of_a_new_cluster_is_taken_for_one_that_has_lost_its_data() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
+    let Some(cluster) = Cluster::start(Shape::plain(1, 3, 1)) else { return };
     for member in &cluster.members {
         until("it has no hints", || member.node.get("/v1/hints").contains("[]"));
         assert!(!member.node.log().contains("has no data"), "{}", member.node.log());
@@ -458,7 +458,7 @@ fn no_datastore_of_a_new_cluster_is_taken_for_one_that_has_lost_its_data() {
 
 #[test]
 fn a_key_that_cannot_be_copied_is_named_and_does_not_block_others() {
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1).line("compare_percent: 0")) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 3, 1).line("compare_percent: 0")) else { return };
     let mut datastores = cluster.datastores();
     for datastore in &mut datastores {
         datastore.ask("CONFIG SET rdbcompression no proto-max-bulk-len 1mb");
@@ -479,7 +479,7 @@ fn a_key_that_cannot_be_copied_is_named_and_does_not_block_others() {
 
 #[test]
 fn a_rebuild_or_a_join_that_leaves_a_key_out_has_failed() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1).line("compare_percent: 0").line("enable_gossip: true"))
+    let Some(cluster) = Cluster::start(Shape::plain(1, 2, 1).line("compare_percent: 0").line("enable_gossip: true"))
     else {
         return;
     };
@@ -498,7 +498,7 @@ fn a_rebuild_or_a_join_that_leaves_a_key_out_has_failed() {
 
 #[test]
 fn a_repair_without_hints_is_refused() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1).line("hints_bytes_max: 0")) else { return };
+    let Some(cluster) = Cluster::start(Shape::plain(1, 2, 1).line("hints_bytes_max: 0")) else { return };
     let (status, body) = cluster.members[0].node.http("POST", "/v1/repair", "");
     assert!(status >= 400 && body.contains("hints_bytes_max"), "{status} {body}");
 }
@@ -506,7 +506,7 @@ fn a_repair_without_hints_is_refused() {
 #[test]
 fn a_rebuild_goes_on_after_a_crash() {
     let directory = tempfile::tempdir().expect("a directory");
-    let shape = Shape::redis(1, 3, 1).line(&format!("state_directory: {}", directory.path().display()));
+    let shape = Shape::plain(1, 3, 1).line(&format!("state_directory: {}", directory.path().display()));
     let Some(mut cluster) = Cluster::start(shape.line("compare_percent: 0").line("heal_keys_per_second: 200")) else {
         return;
     };
@@ -525,7 +525,7 @@ fn a_rebuild_goes_on_after_a_crash() {
 /// The only hint for the second node is at the first one, which is down.
 #[test]
 fn a_replica_that_could_not_ask_all_members_is_the_last_source() {
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 4, 1).line("compare_percent: 0")) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 4, 1).line("compare_percent: 0")) else { return };
     let mut datastores = cluster.datastores();
     for datastore in &mut datastores {
         datastore.ask("SET n 0");
@@ -550,7 +550,7 @@ fn a_replica_that_could_not_ask_all_members_is_the_last_source() {
 /// A node that the cluster refuses for a moment after its start is in the same situation, with the copy of its range.
 #[test]
 fn a_rebuild_waits_while_the_node_may_not_copy() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1).line("compare_percent: 0")) else { return };
+    let Some(cluster) = Cluster::start(Shape::plain(1, 2, 1).line("compare_percent: 0")) else { return };
     let (node, mut datastores) = (&cluster.members[0].node, cluster.datastores());
     until("it has no hints", || node.get("/v1/hints").contains("[]"));
     node.post("/v1/state?state=resuming");

@@ -16,7 +16,7 @@ use self::load::under_load;
 /// A cluster in which one node has lost its data. `None`: Redis is missing, which is reported.
 fn cluster(datacenters: usize, racks: usize, emptied: usize, level: &str) -> Option<Cluster> {
     let shape =
-        Shape::redis(datacenters, racks, 1).line("enable_gossip: true").line("gos_interval: 1000").line("workers: 2");
+        Shape::plain(datacenters, racks, 1).line("enable_gossip: true").line("gos_interval: 1000").line("workers: 2");
     let mut cluster = Cluster::start(shape.line(&format!("write_consistency: {level}")).line("timeout: 2000"))?;
     let mut client = cluster.client(0);
     for n in 0..2000 {
@@ -34,7 +34,7 @@ fn cluster(datacenters: usize, racks: usize, emptied: usize, level: &str) -> Opt
 /// Racks of one node. The last one has lost its keys unnoticed, and needs seconds to copy them.
 fn slow_cluster(racks: usize) -> Option<Cluster> {
     let cluster =
-        Cluster::start(Shape::redis(1, racks, 1).line("enable_gossip: true").line("heal_keys_per_second: 500"))?;
+        Cluster::start(Shape::plain(1, racks, 1).line("enable_gossip: true").line("heal_keys_per_second: 500"))?;
     set_keys(&cluster, 2000);
     cluster.until_equal();
     assert_eq!(cluster.datastores()[racks - 1].ask("FLUSHALL"), Value::ok());
@@ -97,7 +97,7 @@ fn filling_goes_on_after_a_kill() {
 /// By default Redis listens for its own machine only. Here it has nothing but a unix socket.
 #[test]
 fn a_datastore_is_filled_through_the_nodes() {
-    let shape = Shape::redis(1, 2, 1).line("enable_gossip: true").line("gos_interval: 1000");
+    let shape = Shape::plain(1, 2, 1).line("enable_gossip: true").line("gos_interval: 1000");
     let (places, directory) = (places(&shape), tempfile::tempdir().expect("a directory"));
     let socket = directory.path().join("redis").display().to_string();
     let mut members = Vec::new();
@@ -136,7 +136,7 @@ fn a_datastore_is_filled_through_the_nodes() {
 /// Each is the only source of the other one.
 #[test]
 fn of_two_nodes_that_join_at_once_one_keeps_its_data() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1).line("enable_gossip: true")) else { return };
+    let Some(cluster) = Cluster::start(Shape::plain(1, 2, 1).line("enable_gossip: true")) else { return };
     assert_eq!(cluster.client(0).ask("SET k v"), Value::ok());
     let mut datastores = cluster.datastores();
     for datastore in &mut datastores {
@@ -157,7 +157,7 @@ fn of_two_nodes_that_join_at_once_one_keeps_its_data() {
 
 #[test]
 fn a_node_that_cannot_be_filled_serves_on() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1).line("enable_gossip: true")) else { return };
+    let Some(cluster) = Cluster::start(Shape::plain(1, 2, 1).line("enable_gossip: true")) else { return };
     let joining = &cluster.members[1].node;
     assert_eq!(cluster.client(1).ask("SET k v"), Value::ok());
     cluster.members[0].node.get("/state/standby");
@@ -214,7 +214,7 @@ fn a_datastore_that_restarts_just_after_the_end_of_the_log_gets_its_keys_back() 
 
 #[test]
 fn memcached_is_warmed_by_reads() {
-    let Some(cluster) = Cluster::start(Shape::memcached(1, 2, 1).line("enable_gossip: true")) else { return };
+    let Some(cluster) = Cluster::start(Shape::plain_memcached(1, 2, 1).line("enable_gossip: true")) else { return };
     let (mut datastores, joining) = (cluster.datastores(), &cluster.members[1].node);
     for key in ["k0", "k1", "unread"] {
         assert_eq!(datastores[0].memcache(&format!("set {key} 7 900 1\r\n5")), "STORED\r\n");

@@ -9,7 +9,7 @@ use dynomite_tests::{Client, Cluster, SetOnDrop, Shape, Value, until};
 
 #[test]
 fn a_link_to_another_datacenter_is_not_used_faster_than_it_may() {
-    let shape = Shape::redis(2, 1, 1).line("conn_msg_rate: 200").line("workers: 1");
+    let shape = Shape::plain(2, 1, 1).line("conn_msg_rate: 200").line("workers: 1");
     let Some(cluster) = Cluster::start(shape) else { return };
     let mut client = cluster.client(0);
     let cpu = cluster.members[0].node.process().cpu();
@@ -111,7 +111,7 @@ fn the_first_writes_after_a_start_reach_every_rack() {
 
 #[test]
 fn a_worker_has_links_only_while_it_uses_them() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 2, 1).line("workers: 4")) else { return };
+    let Some(cluster) = Cluster::start(Shape::plain(1, 2, 1).line("workers: 4")) else { return };
     let links = || {
         let metrics = cluster.members[0].node.get("/metrics");
         let line = metrics.lines().find(|line| line.starts_with("dynomite_peers_links{")).expect("a peer").to_owned();
@@ -132,7 +132,7 @@ fn a_worker_has_links_only_while_it_uses_them() {
 /// The node's socket is full, so the kernel at the other end would end the connection without a reset after a while.
 #[test]
 fn a_frozen_node_does_not_execute_later_what_its_peers_have_given_up() {
-    let shape = Shape::redis(1, 2, 1).line("timeout: 2500").line("workers: 1");
+    let shape = Shape::plain(1, 2, 1).line("timeout: 2500").line("workers: 1");
     let Some(cluster) = Cluster::start(shape) else { return };
     let (mut client, mut frozen) = (cluster.client(0), cluster.datastores().remove(1));
     assert_eq!(client.ask("INCR n"), Value::Integer(1));

@@ -253,7 +253,7 @@ fn a_hot_key_is_not_answered_from_memory_after_a_write_through_another_node() {
 
 #[test]
 fn the_keys_of_a_plain_cluster_are_kept() {
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 3, 1)) else { return };
     cluster.members.iter_mut().for_each(|member| member.node.kill());
     let mut datastores = cluster.datastores();
     datastores[1].ask("MSET a 1 b 2");
@@ -271,7 +271,7 @@ fn the_keys_of_a_plain_cluster_are_kept() {
 fn a_cluster_that_requires_the_log_refuses_a_node_without_it() {
     let Some((mut cluster, _)) = start(Shape::redis(1, 3, 1).line("replication: log")) else { return };
     let node = &mut cluster.members[2].node;
-    node.settings.lines.retain(|line| line != "replication: log");
+    node.settings.lines.push("replication: plain".into());
     node.kill();
     node.launch();
     until("the link is refused", || cluster.members[0].node.log().contains("replication is '"));

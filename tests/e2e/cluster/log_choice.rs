@@ -81,7 +81,7 @@ pub fn while_counting(cluster: &mut Cluster, members: &[usize], change: impl FnO
 
 #[test]
 fn a_cluster_with_keys_begins_plain_and_so_does_a_node_that_is_replaced_in_it() {
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 3, 1)) else { return };
     assert_eq!(cluster.client(0).ask("SET k v"), Value::ok());
     cluster.until_equal();
     cluster.members.iter_mut().for_each(|member| member.node.kill());
@@ -280,7 +280,7 @@ fn a_node_that_comes_back_without_the_log_ends_it_and_gets_what_it_has_missed() 
 }
 
 pub fn restart_as_plain(node: &mut Node) {
-    node.settings.lines.retain(|line| !line.starts_with("replication:"));
+    node.settings.lines.push("replication: plain".into());
     node.restart();
 }
 

@@ -87,7 +87,7 @@ fn a_bounded_increment_in_a_script_keeps_every_digit() {
 
 #[test]
 fn plain_replication_inserts_an_entry_with_a_large_id_in_its_place() {
-    let Some(cluster) = Cluster::start(Shape::redis(2, 1, 1)) else { return };
+    let Some(cluster) = Cluster::start(Shape::plain(2, 1, 1)) else { return };
     let (earlier, later) = (format!("{}-0", ODD + 2), format!("{}-0", ODD + 9));
     assert_eq!(cluster.datastores()[1].ask(&format!("XADD x {later} f v")).text(), later);
     assert_eq!(cluster.datastores()[0].ask(&format!("XADD x {}-18446744073709551615 f v", ODD + 1)).text().len(), 37);

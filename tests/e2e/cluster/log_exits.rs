@@ -16,7 +16,6 @@ fn a_node_refuses_to_end_the_log_during_a_copy() {
     until("the copy runs", || cluster.members[2].node.stat("rebuilding") == 1);
     let node = &mut cluster.members[1].node;
     node.stop();
-    node.settings.lines.retain(|line| line != "replication: auto");
     node.settings.lines.push("replication: plain".to_owned());
     node.launch();
     assert_eq!(node.ended(), Some(1));

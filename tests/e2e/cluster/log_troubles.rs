@@ -247,7 +247,7 @@ fn in_second_database(mut client: Client, line: &str) -> String {
 
 #[test]
 fn the_first_log_leaves_databases_with_keys_alone_until_the_option_is_set() {
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 1)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 2, 1)) else { return };
     for (number, datastore) in cluster.datastores().into_iter().enumerate() {
         in_second_database(datastore, &format!("SET other {number}"));
     }

@@ -32,7 +32,7 @@ fn three_racks_of_two_nodes_at_quorum() {
 /// Two racks acknowledge the writes, while the node's own datastore is stalled before a script.
 #[test]
 fn no_write_overtakes_an_acknowledged_script_at_a_slow_datastore() {
-    let shape = Shape::redis(1, 3, 1).line("workers: 1").line("write_consistency: dc_quorum");
+    let shape = Shape::plain(1, 3, 1).line("workers: 1").line("write_consistency: dc_quorum");
     let Some(cluster) = Cluster::start(shape) else { return };
     let datastore = cluster.members[0].datastore.as_ref().unwrap();
     let script = "redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.status_reply('OK')";

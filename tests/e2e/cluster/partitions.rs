@@ -30,8 +30,13 @@ fn a_rack_that_is_cut_off_is_not_missed_at_quorum_and_knows_that_it_is_alone() {
             let mut alone = cluster.client(2);
             until("it says why it refuses", || {
                 let reply = alone.ask("SET alone v").text();
-                reply.starts_with("ERR Peer: Peer Node ")
-                    && reply.contains("DC_QUORUM needs 2 of 3 racks of dc0, 1 ans")
+                match cluster.members[2].node.has_log() {
+                    true => reply.contains("the replicas of the key have no leader"),
+                    false => {
+                        reply.starts_with("ERR Peer: Peer Node ")
+                            && reply.contains("DC_QUORUM needs 2 of 3 racks of dc0, 1 ans")
+                    }
+                }
             });
             until("the others know that it is away", || {
                 (0..2).all(|member| cluster.members[member].node.stat("peers_down") == 1)
@@ -64,15 +69,20 @@ fn a_node_relays_the_log_for_a_neighbour_that_reaches_no_other_rack() {
 #[test]
 fn clients_in_a_minority_partition_get_errors_in_time() {
     let Some((lan, mut cluster)) = start(quorum(Shape::redis(1, 3, 1))) else { return };
+    // With the log, each request waits for a leader until its timeout.
+    let (errors, reason) = match cluster.members[2].node.has_log() {
+        true => (10, "Failed to achieve Quorum ("),
+        false => (200, "DC_QUORUM needs 2 of 3"),
+    };
     let load = under_load(&mut cluster, &[2], |cluster, load| {
         lan.split(&[2]);
-        load.until_errors(200);
+        load.until_errors(errors);
         lan.heal();
         cluster.until_connected();
         load.until_answered(500);
     });
     // A node is connected, or not read yet, when the network is back.
-    let says_so = |error: &&String| error.contains(": ERR ") && error.contains("DC_QUORUM needs 2 of 3");
+    let says_so = |error: &&String| error.contains(": ERR ") && error.contains(reason);
     let errors = load.errors();
     assert!(errors.iter().all(|error| says_so(&error)), "{:?}", errors.iter().find(|error| !says_so(error)));
     assert!(load.slowest() < SLOWEST, "an answer took {:?}", load.slowest());
@@ -86,7 +96,10 @@ fn a_datacenter_that_is_cut_off_goes_on_by_itself() {
         load.until_answered(500);
         // Writes detect it.
         until("writes are not sent there any more", || {
-            [0, 3].iter().all(|member| cluster.members[*member].node.stat("remote_peer_dropped_requests") > 0)
+            [0, 3].map(|member| &cluster.members[member].node).iter().all(|node| match node.has_log() {
+                true => node.stat("peers_down") == 2,
+                false => node.stat("remote_peer_dropped_requests") > 0,
+            })
         });
         load.until_answered(500);
         lan.heal();
@@ -114,7 +127,14 @@ fn a_write_that_failed_does_not_come_behind_a_later_one() {
         let key = format!("key{round}");
         lan.split(&[0]);
         let reply = cluster.client(0).ask(&format!("SET {key} failed"));
-        assert!(reply.text().contains("needs 2 of 3"), "{reply:?}");
+        let has_log = cluster.members[0].node.has_log();
+        assert!(
+            reply.text().contains(if has_log { "Failed to achieve Quorum (" } else { "needs 2 of 3" }),
+            "{reply:?}"
+        );
+        if has_log {
+            until("the others have a leader", || cluster.client(1).ask("SET probe v") == Value::ok());
+        }
         assert_eq!(cluster.client(1).ask(&format!("SET {key} later")), Value::ok());
         lan.heal();
         cluster.until_connected();
@@ -133,7 +153,7 @@ fn a_write_that_failed_does_not_come_behind_a_later_one() {
 
 #[test]
 fn datacenters_keep_the_writes_of_both_when_their_hints_overflow() {
-    let Some((lan, cluster)) = start(Shape::redis(2, 1, 1).line("timeout: 500").line("hints_bytes_max: 1000")) else {
+    let Some((lan, cluster)) = start(Shape::plain(2, 1, 1).line("timeout: 500").line("hints_bytes_max: 1000")) else {
         return;
     };
     let write_both = |line: &str| {

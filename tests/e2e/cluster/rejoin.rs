@@ -74,7 +74,7 @@ fn a_node_that_had_left_copies_its_keys() {
 fn an_empty_node_is_filled_from_a_replica_that_starts_late() {
     // With saved members it serves before any other node answers.
     let directory = tempfile::tempdir().expect("a directory");
-    let shape = gossiping(Shape::redis(1, 2, 1)).line(&format!("state_directory: {}", directory.path().display()));
+    let shape = gossiping(Shape::plain(1, 2, 1)).line(&format!("state_directory: {}", directory.path().display()));
     let Some(mut cluster) = Cluster::start(shape) else { return };
     set_keys(&cluster.members[0].node);
     (0..2).for_each(|member| until_has_keys(&cluster, member));

@@ -7,7 +7,7 @@ use dynomite_tests::samples::{Likeness, SAMPLES, SETUP};
 use dynomite_tests::{Cluster, Random, Shape, Value, random, resp, until};
 
 fn start() -> Option<Cluster> {
-    start_with(Shape::redis(1, 3, 1))
+    start_with(Shape::plain(1, 3, 1))
 }
 
 /// With a timeout that lets pending requests finish within two seconds.
@@ -161,7 +161,7 @@ fn an_embedded_datastore_is_repaired_too() {
 /// value later.
 #[test]
 fn a_datacenter_that_was_away_gets_what_it_missed() {
-    let shape = Shape::redis(2, 2, 1)
+    let shape = Shape::plain(2, 2, 1)
         .line("read_consistency: dc_each_safe_quorum")
         .line("write_consistency: dc_each_safe_quorum")
         .line("read_repairs_enabled: true")
@@ -200,7 +200,7 @@ fn a_datacenter_that_was_away_gets_what_it_missed() {
 
 #[test]
 fn a_batch_is_executed_in_order() {
-    let Some(cluster) = Cluster::start(with_repair(Shape::redis(1, 3, 1))) else { return };
+    let Some(cluster) = Cluster::start(with_repair(Shape::plain(1, 3, 1))) else { return };
     let mut client = cluster.client(0);
     let mut batch = Vec::new();
     for n in 0..200 {

@@ -35,7 +35,7 @@ fn a_datastore_that_hangs_costs_few_requests_at_dc_one() {
 
 #[test]
 fn a_refused_write_is_counted_and_is_not_a_vote() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 3, 1).line("timeout: 4000")) else { return };
+    let Some(cluster) = Cluster::start(Shape::plain(1, 3, 1).line("timeout: 4000")) else { return };
     let mut datastores = cluster.datastores();
     assert_eq!(datastores[0].ask("CONFIG SET maxmemory 1"), Value::ok());
     ask_often(&cluster, 0, "SET k v", &Value::ok());

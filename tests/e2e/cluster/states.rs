@@ -96,7 +96,7 @@ fn other_racks_answer_for_a_node_in_standby() {
 #[test]
 fn a_peer_that_an_operator_calls_down_is_not_asked() {
     let Some(cluster) =
-        Cluster::start(Shape::redis(1, 2, 1).line("workers: 1").line("write_consistency: dc_safe_quorum"))
+        Cluster::start(Shape::plain(1, 2, 1).line("workers: 1").line("write_consistency: dc_safe_quorum"))
     else {
         return;
     };
@@ -155,7 +155,7 @@ fn admin_mode_makes_no_links_and_deletes_own_keys() {
 #[test]
 fn a_quorum_does_not_wait_for_a_node_that_stores_writes_or_stands_by() {
     for gossip in [true, false] {
-        let shape = Shape::redis(1, 3, 1).line("timeout: 10000").line(&format!("enable_gossip: {gossip}"));
+        let shape = Shape::plain(1, 3, 1).line("timeout: 10000").line(&format!("enable_gossip: {gossip}"));
         let levels = ["read_consistency: dc_safe_quorum", "write_consistency: dc_safe_quorum"];
         let Some(cluster) = Cluster::start(levels.iter().fold(shape, |shape, level| shape.line(level))) else { return };
         let (warming, mut client) = (&cluster.members[2].node, cluster.client(0));

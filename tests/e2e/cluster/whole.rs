@@ -53,7 +53,23 @@ pub fn check_listings(cluster: &Cluster) {
 
 #[test]
 fn all_keys_are_found_while_a_datastore_is_away() {
-    let Some(mut cluster) = start(&["write_consistency: dc_safe_quorum"]) else { return };
+    check_keys_while_a_datastore_is_away("auto");
+}
+
+/// The log takes a flush while a datastore is away, but plain replication cannot.
+#[test]
+fn a_plain_flush_needs_every_datastore() {
+    let Some(cluster) = check_keys_while_a_datastore_is_away("plain") else { return };
+    let mut client = cluster.client(0);
+    let lost = client.ask("FLUSHALL").text();
+    let missing = format!("missing: rack0 {}", cluster.members[1].place.host.port(PEER_PORT));
+    assert!(lost.contains("(DC_SAFE_QUORUM needs 2 of 2 racks of dc0, ") && lost.contains(&missing), "{lost}");
+    assert_eq!(client.ask("DYNO_CONFIG:CONN_CONSISTENCY DC_ONE"), Value::ok());
+    assert_eq!(client.ask("FLUSHALL"), Value::ok());
+}
+
+fn check_keys_while_a_datastore_is_away(replication: &str) -> Option<Cluster> {
+    let mut cluster = start(&["write_consistency: dc_safe_quorum", &format!("replication: {replication}")])?;
     let mut client = cluster.client(0);
     let mut keys: Vec<String> = (0..300).map(|n| format!("key:{n}")).collect();
     keys.sort();
@@ -73,11 +89,7 @@ fn all_keys_are_found_while_a_datastore_is_away() {
     assert_eq!(client.ask("DBSIZE"), Value::Integer(300));
     assert_eq!(names(&client.ask("KEYS *")), keys);
     assert!(cluster.members[0].node.stat("reads_failed_over") > 0);
-    let lost = client.ask("FLUSHALL").text();
-    let missing = format!("missing: rack0 {}", cluster.members[1].place.host.port(PEER_PORT));
-    assert!(lost.contains("(DC_SAFE_QUORUM needs 2 of 2 racks of dc0, ") && lost.contains(&missing), "{lost}");
-    assert_eq!(client.ask("DYNO_CONFIG:CONN_CONSISTENCY DC_ONE"), Value::ok());
-    assert_eq!(client.ask("FLUSHALL"), Value::ok());
+    Some(cluster)
 }
 
 #[test]
@@ -180,7 +192,7 @@ pub fn check_different_owners(cluster: &Cluster) {
 
 #[test]
 fn levels_are_per_connection_and_new_connections_get_the_current_default() {
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1).line("timeout: 1000")) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 3, 1).line("timeout: 1000")) else { return };
     let mut before = cluster.client(0);
     assert_eq!(before.ask("SET k v"), Value::ok());
     cluster.members[1].node.kill();
@@ -209,7 +221,7 @@ fn levels_are_per_connection_and_new_connections_get_the_current_default() {
 /// The order of a set's members may differ between datastores. Replicas agree if they have the same members.
 #[test]
 fn sets_agree_whatever_their_order() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 3, 1).line("read_consistency: dc_safe_quorum")) else { return };
+    let Some(cluster) = Cluster::start(Shape::plain(1, 3, 1).line("read_consistency: dc_safe_quorum")) else { return };
     let mut members: Vec<String> = (0..1000).map(|n| format!("m{n}")).collect();
     for datastore in &mut cluster.datastores() {
         members.rotate_left(300);

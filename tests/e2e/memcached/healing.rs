@@ -5,7 +5,7 @@ use dynomite_tests::{Client, Cluster, Datastore, Kind, Node, Shape, until};
 
 /// Starts two racks whose datastores have these options.
 fn two_racks(options: &[&str]) -> Option<Cluster> {
-    let shape = Shape::memcached(1, 2, 1);
+    let shape = Shape::plain_memcached(1, 2, 1);
     let (all, mut members) = (places(&shape), Vec::new());
     for place in &all {
         let datastore = Datastore::start_with(Kind::Memcached, options)?;

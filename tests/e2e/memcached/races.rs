@@ -12,7 +12,7 @@ fn three_racks(level: &str) -> Option<Cluster> {
 
 fn three_racks_in(datacenters: usize, level: &str) -> Option<Cluster> {
     Cluster::start(
-        Shape::memcached(datacenters, 3, 1)
+        Shape::plain_memcached(datacenters, 3, 1)
             .line(&format!("write_consistency: {level}"))
             .line(&format!("read_consistency: {level}")),
     )
@@ -118,7 +118,8 @@ fn all_replicas_get_the_writes_of_one_worker_in_the_same_order() {
         ["ms K 2 MR\r\n30", "md K q\r\nmn"],
     ];
     for (datacenters, level) in [(1, "dc_one"), (2, "dc_quorum")] {
-        let shape = Shape::memcached(datacenters, 3, 1).line("workers: 1").line(&format!("write_consistency: {level}"));
+        let shape =
+            Shape::plain_memcached(datacenters, 3, 1).line("workers: 1").line(&format!("write_consistency: {level}"));
         let Some(cluster) = Cluster::start(shape) else { return };
         let (mut clients, mut datastores) = ([cluster.client(0), cluster.client(0)], cluster.datastores());
         for (key, writes) in (0..KEYS).map(|key| format!("k{key}")).zip(pairs.iter().cycle()) {

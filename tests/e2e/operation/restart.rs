@@ -156,7 +156,7 @@ fn a_replaced_process_closes_its_connections_when_the_ring_changes() {
 /// The other replica misses writes of a client that stays with the old process, which keeps hints only in memory.
 #[test]
 fn hints_survive_a_restart_in_memory() {
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 1)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 2, 1)) else { return };
     let mut old = cluster.client(0);
     cluster.members[1].node.kill();
     until("it is missed", || {

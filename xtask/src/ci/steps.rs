@@ -44,6 +44,7 @@ pub const STEPS: &[Step] = &[
     step("dependencies", Short, Dependencies),
     step("ebpf", Short, KernelObject),
     step("test", Short, Xtask(&["test --all --strict"])),
+    step("plain", Full, Xtask(&[PLAIN_TESTS])),
     step("no-features", Full, WithoutFeatures(DEMO_TESTS)),
     step("release", Full, WithRelease(RELEASE_TESTS)),
     // The other steps build the load generator with the whole workspace, which hides a feature that it lacks.
@@ -82,6 +83,10 @@ const PLANTED: &[&str] = &[
     "sim log --planted --seeds 2000",
     "sim log --memcached --planted --seeds 200",
 ];
+
+/// The tests whose clusters have the log by default.
+const PLAIN_TESTS: &str =
+    "test --strict --plain --test=e2e -- --skip=log --skip=manual:: --skip=tools:: --skip=from_init";
 
 /// The daemon serves, has the fast path, and checks passwords.
 const DEMO_TESTS: &str = "test --strict --test=e2e --test=kernel installed:: access::users_ access::changes_";

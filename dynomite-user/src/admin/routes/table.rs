@@ -126,7 +126,7 @@ pub static ROUTES: &[HttpRoute] = &[
     change(
         "/v1/peers",
         &[required("action", "down|up|reset"), required("peer", "NAME|all")],
-        "down: send no requests to this peer until up; reset: reconnect",
+        "down: send no requests to this peer until up, except those of the log; reset: reconnect",
         v1::command_peers,
     ),
     private(read(

@@ -26,7 +26,7 @@ impl Growing {
     /// `has_seed`: whether the member with this number has the new node in `dyn_seeds` from its start.
     fn start(rack: usize, token: u32, has_seed: impl Fn(usize) -> bool) -> Option<Growing> {
         // No round of gossip begins by itself.
-        let shape = Shape::redis(1, 3, 1).line("enable_gossip: true").line("gos_interval: 600000");
+        let shape = Shape::plain(1, 3, 1).line("enable_gossip: true").line("gos_interval: 600000");
         let shape = shape.line("secure_server_option: all").line("write_consistency: dc_quorum");
         let (known, place) = (places(&shape), Placement { host: Host::fresh(), datacenter: 0, rack, token });
         let mut growing = Growing {

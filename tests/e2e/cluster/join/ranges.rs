@@ -14,7 +14,7 @@ use super::{is_normal, newcomer, set_keys};
 /// A rack gets a second node, which takes half of the range of the first one.
 #[test]
 fn a_rack_is_divided_while_clients_write() {
-    let shape = Shape::redis(1, 2, 1).line("enable_gossip: true").line("gos_interval: 1000").line("timeout: 2000");
+    let shape = Shape::plain(1, 2, 1).line("enable_gossip: true").line("gos_interval: 1000").line("timeout: 2000");
     let Some(mut cluster) = Cluster::start(shape) else { return };
     let mut client = cluster.client(1);
     for n in 0..2000 {
@@ -53,7 +53,7 @@ fn a_rack_is_divided_while_clients_write() {
 #[test]
 fn a_node_gets_other_tokens_and_leaves_while_clients_read_and_write() {
     const OLD: usize = 200;
-    let shape = Shape::redis(1, 2, 2).line("enable_gossip: true").line("gos_interval: 1000").line("timeout: 5000");
+    let shape = Shape::plain(1, 2, 2).line("enable_gossip: true").line("gos_interval: 1000").line("timeout: 5000");
     let Some(cluster) = Cluster::start(shape) else { return };
     let mut client = cluster.client(2);
     for n in 0..OLD {
@@ -105,7 +105,7 @@ fn a_node_gets_other_tokens_and_leaves_while_clients_read_and_write() {
 /// Its own datacenter has no data yet.
 #[test]
 fn a_new_datacenter_is_filled_from_another_one() {
-    let shape = Shape::redis(1, 1, 1).line("enable_gossip: true").line("gos_interval: 1000");
+    let shape = Shape::plain(1, 1, 1).line("enable_gossip: true").line("gos_interval: 1000");
     let Some(cluster) = Cluster::start(shape.clone()) else { return };
     let mut client = cluster.client(0);
     let noise: Vec<u8> = (0..1_u64 << 20).map(|n| (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect();
@@ -122,7 +122,7 @@ fn a_new_datacenter_is_filled_from_another_one() {
 }
 
 fn one_rack() -> Option<Cluster> {
-    Cluster::start(Shape::redis(1, 1, 2).line("enable_gossip: true"))
+    Cluster::start(Shape::plain(1, 1, 2).line("enable_gossip: true"))
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn a_range_that_no_single_node_has_is_copied_by_keys_also_after_a_kill() {
 
 #[test]
 fn a_node_gets_its_whole_range_although_the_datastores_of_its_source_restart_empty() {
-    let shape = Shape::redis(1, 3, 2).line("enable_gossip: true").line("write_consistency: dc_safe_quorum");
+    let shape = Shape::plain(1, 3, 2).line("enable_gossip: true").line("write_consistency: dc_safe_quorum");
     let Some(mut cluster) = Cluster::start(shape.line("heal_keys_per_second: 2000")) else { return };
     set_keys(&cluster, 4000);
     let stored = |datastore: &mut Client| datastore.ask("DBSIZE").text().parse::<usize>().expect("a number");
@@ -176,7 +176,7 @@ fn a_second_rack_is_filled_without_a_failed_pause_or_quorum() {
 
 #[test]
 fn the_nodes_of_a_second_rack_keep_only_their_own_keys() {
-    let Some(cluster) = Cluster::start(Shape::redis(1, 1, 1).line("enable_gossip: true")) else { return };
+    let Some(cluster) = Cluster::start(Shape::plain(1, 1, 1).line("enable_gossip: true")) else { return };
     set_keys(&cluster, 200);
     let start =
         |token| newcomer(&cluster, Placement { rack: 1, token, ..cluster.members[0].place.clone() }, "workers: 1");

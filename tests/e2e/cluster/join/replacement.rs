@@ -36,7 +36,7 @@ fn a_node_that_takes_the_place_of_another_one_fills_itself() {
 
 #[test]
 fn a_node_replaces_a_dead_neighbour_and_a_dead_node_is_removed() {
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 2, 2).line("enable_gossip: true")) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 2, 2).line("enable_gossip: true")) else { return };
     set_keys(&cluster, 200);
     for (asked, dead, command) in [(0, 1, "replace"), (2, 3, "remove")] {
         let host = cluster.members[dead].place.host.0;
@@ -57,7 +57,7 @@ fn a_node_replaces_a_dead_neighbour_and_a_dead_node_is_removed() {
 #[test]
 fn a_node_with_the_tokens_of_a_dead_one_is_filled_by_replace() {
     let Some(mut cluster) =
-        Cluster::start(Shape::redis(1, 2, 1).line("enable_gossip: true").line("heal_keys_per_second: 100"))
+        Cluster::start(Shape::plain(1, 2, 1).line("enable_gossip: true").line("heal_keys_per_second: 100"))
     else {
         return;
     };

@@ -70,12 +70,12 @@ fn large_items_take_turns_in_the_log() {
 
 #[test]
 fn large_requests_take_turns_in_plain_replication() {
-    check_burst(Shape::redis(1, 3, 1));
+    check_burst(Shape::plain(1, 3, 1));
 }
 
 #[test]
 fn large_items_take_turns_in_plain_replication() {
-    check_burst(Shape::memcached(1, 3, 1));
+    check_burst(Shape::plain_memcached(1, 3, 1));
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn the_largest_request_follows_a_reloaded_budget() {
 
 #[test]
 fn the_writes_for_a_frozen_replica_do_not_pile_up() {
-    let Some(cluster) = Cluster::start(limited(Shape::redis(1, 3, 1)).line("peer_queue_bytes_max: 1gb")) else {
+    let Some(cluster) = Cluster::start(limited(Shape::plain(1, 3, 1)).line("peer_queue_bytes_max: 1gb")) else {
         return;
     };
     let node = &cluster.members[0].node;
@@ -216,7 +216,7 @@ fn check_long_reads(shape: Shape, clients: usize, depth: usize) {
 #[test]
 fn a_pipeline_may_read_more_than_the_budget() {
     check_long_reads(Shape::log(1, 3, 1), 1, 200);
-    check_long_reads(Shape::redis(1, 3, 1), 1, 200);
+    check_long_reads(Shape::plain(1, 3, 1), 1, 200);
 }
 
 #[test]

@@ -9,7 +9,6 @@ const KEYS: usize = 2000;
 
 fn restart_with_mode(cluster: &mut Cluster, at: usize, mode: &str) {
     let node = &mut cluster.members[at].node;
-    node.settings.lines.retain(|line| !line.contains("replication:"));
     node.settings = node.settings.clone().line(&format!("replication: {mode}"));
     node.stop();
     node.restart();
@@ -68,7 +67,11 @@ fn a_cluster_leaves_the_log_and_returns_under_load_and_its_older_items_become_eq
 
 #[test]
 fn an_unsuited_memcached_keeps_the_cluster_plain_and_is_warmed_after_its_replacement() {
-    let Some(mut cluster) = Cluster::start(at_level(Shape::newer_memcached(1, 3, 1), "dc_quorum")) else { return };
+    let Some(mut cluster) =
+        Cluster::start(at_level(Shape::memcached_log(1, 3, 1).line("replication: plain"), "dc_quorum"))
+    else {
+        return;
+    };
     cluster.members[0].datastore.as_mut().unwrap().restart_with(&["-o", "no_lru_crawler"]);
     (0..3).for_each(|at| restart_with_mode(&mut cluster, at, "auto"));
     until_plain(&cluster);
