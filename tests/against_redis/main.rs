@@ -4,7 +4,6 @@ mod acl;
 mod embedded;
 mod envelopes;
 mod refusals;
-mod repair;
 mod replay;
 mod resp3;
 mod session;

@@ -166,7 +166,7 @@ pub fn differing(one: &Datastore, other: &Datastore) -> usize {
 fn digests(datastore: &mut Client, keys: &[&[u8]]) -> Vec<String> {
     let mut all = Vec::new();
     while let rest @ [_, ..] = &keys[all.len()..] {
-        let reply = datastore.call(command(rest, &rest.len().to_string(), false, false));
+        let reply = datastore.call(command(rest, &rest.len().to_string(), false));
         assert!(!reply.elements().is_empty(), "{reply:?}");
         all.extend(reply.elements().iter().map(Value::text));
     }

@@ -56,7 +56,6 @@ mod peer_port;
 mod read_keys;
 mod rejoin;
 mod removed;
-mod repair;
 mod replicas;
 mod replicas_that_fail;
 mod scripts;

@@ -7,7 +7,7 @@ use dynomite_tests::{Client, Datastore};
 /// Returns the digests for plain replication and for the log.
 fn digest(client: &mut Client, key: &str) -> String {
     let of = |has_log| {
-        let reply = client.call(compare::command(&[key.as_bytes()], "1", false, has_log));
+        let reply = client.call(compare::command(&[key.as_bytes()], "1", has_log));
         assert!(!reply.is_error(), "{reply:?}");
         reply.elements()[0].text()
     };

@@ -137,7 +137,7 @@ impl Simulation {
     fn pull(&mut self, to: usize, asked: &Node, is_claim: bool) {
         let from = number(&asked.host);
         let Member { membership, state, lie, invented, .. } = &self.members[from];
-        let release = Some(Release::own([true; 3]));
+        let release = Some(Release::own([true; 2]));
         let own = GossipEntry { stamp: self.now, state: *state, release, ..entry(membership.topology().own()) };
         let mut table = membership.entries(own, &Seen(&self.sides, from));
         table[1..].iter_mut().for_each(lie);

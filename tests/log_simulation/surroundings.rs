@@ -41,7 +41,7 @@ fn the_recorder_replicates_a_script_with_a_random_write_also_after_a_restart_of_
     let script = "redis.call('RPUSH', KEYS[1], math.random(1e9)) redis.call('LTRIM', KEYS[1], -2, -1) \
         return redis.call('LLEN', KEYS[1])";
     assert_eq!([0, 1].map(|at| eval(&mut world, at, script)), [":1\r\n", ":2\r\n"]);
-    let (digest, millis) = (dynomite_protocol::resp::repair::sha(b"return 1"), world.wall_millis(0));
+    let (digest, millis) = (dynomite_protocol::resp::script_digest::sha(b"return 1"), world.wall_millis(0));
     let exists = request([&b"SCRIPT"[..], b"EXISTS", &digest]);
     world.nodes[0].datastore.execute(&request(["SCRIPT", "LOAD", "return 1"]), millis);
     assert_eq!(world.nodes[0].datastore.execute(&exists, millis), b"*1\r\n:1\r\n");

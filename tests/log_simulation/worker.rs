@@ -38,7 +38,7 @@ pub struct Worker {
 impl Worker {
     pub fn new(topology: Topology, protocol: Protocol, level: ConsistencyLevel, now: Moment) -> Worker {
         let datastore = if protocol == Protocol::Memcache { "data_store: 1" } else { "data_store: 0" };
-        let control = Arc::new(Control::new(level, level, false, NodeState::Normal));
+        let control = Arc::new(Control::new(level, level, NodeState::Normal));
         control.datastore.report_datastore(None, Some(DatastoreFault::Log));
         control.replication.mode.choose_log(now);
         let settings = in_memory_settings(&["timeout: 3000", "hash_tag: '{}'", datastore]);

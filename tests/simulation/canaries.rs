@@ -61,7 +61,7 @@ impl Canary {
         let heals = self != Canary::LateWrite;
         Scenario {
             nodes: (0..racks).map(|rack| ring_node(rack, (0, rack), 1, random)).collect(),
-            levels: Levels { read: level, write: level, repairs: false, hot_keys: false, heals },
+            levels: Levels { read: level, write: level, hot_keys: false, heals },
             habits: ClientBehaviour {
                 pipeline_max: 2,
                 pause: Duration::from_millis(150),

@@ -268,12 +268,6 @@ mod tests {
         assert_pass(&[910001250], with_mode_changes());
     }
 
-    /// One of a datacenter's two racks is catching up, and the other one is cut off.
-    #[test]
-    fn a_quorum_read_stays_in_its_datacenter() {
-        assert_pass(&[7000528], Options::default());
-    }
-
     #[test]
     fn reads_from_memory_are_checked() {
         let is_suited =

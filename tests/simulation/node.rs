@@ -94,7 +94,6 @@ pub struct Node {
 pub struct Levels {
     pub read: ConsistencyLevel,
     pub write: ConsistencyLevel,
-    pub repairs: bool,
     pub hot_keys: bool,
     /// Each node runs its healer.
     pub heals: bool,
@@ -110,7 +109,7 @@ impl Node {
         (hints, canary): (&[u8], Option<Canary>),
         now: Moment,
     ) -> Node {
-        let control = Arc::new(Control::new(levels.read, levels.write, levels.repairs, NodeState::Normal));
+        let control = Arc::new(Control::new(levels.read, levels.write, NodeState::Normal));
         if levels.hot_keys {
             let settings = HotCacheSettings { memory: 1 << 20, value_max: 4096, lease: Duration::from_millis(500) };
             control.requests.set_hot_cache(SharedHotCache { settings, versions: Arc::new(Versions::new(0)) });
@@ -125,9 +124,8 @@ impl Node {
                 flag.store(true, Ordering::Relaxed);
             }
         });
-        let (timeout, repairs) = (settings.timeout.as_millis(), levels.repairs);
-        let defaults =
-            in_memory_settings(&[&format!("timeout: {timeout}"), &format!("read_repairs_enabled: {repairs}")]);
+        let timeout = settings.timeout.as_millis();
+        let defaults = in_memory_settings(&[&format!("timeout: {timeout}")]);
         let worker = Worker::in_memory(
             worker::WorkerSettings { coordinator: settings, ..defaults },
             topology.clone(),

@@ -47,8 +47,6 @@ struct Key {
     name: String,
     /// A field of a hash instead of a string.
     is_field: bool,
-    /// The node to which the key's writer is connected.
-    node: usize,
     /// The last version that was requested, and the last one that was acknowledged.
     asked: u64,
     acknowledged: u64,
@@ -58,9 +56,6 @@ struct Key {
     busy_until: Moment,
     /// Versions that are removals.
     removals: BTreeSet<u64>,
-    /// Versions answered with an error, which may have been executed all the same. Only those after the last
-    /// acknowledged one.
-    refused: BTreeSet<u64>,
     /// Versions that may take effect at any time.
     loose: BTreeSet<u64>,
 }
@@ -133,13 +128,11 @@ impl Oracle {
         self.keys.push(Key {
             name,
             is_field: number % 3 == 2,
-            node,
             asked: 0,
             acknowledged: 0,
             acknowledged_by: node,
             busy_until: Moment(0),
             removals: BTreeSet::new(),
-            refused: BTreeSet::new(),
             loose: BTreeSet::new(),
         });
         number
@@ -198,23 +191,6 @@ impl Oracle {
         asked == version && acknowledged + 1 == version
     }
 
-    /// Returns true if the writer may continue through this node. It must be in the same datacenter: an acknowledgement
-    /// is valid only there.
-    pub fn moves_to(&self, key: KeyId, node: usize) -> bool {
-        self.history.stands[node].datacenter == self.history.stands[self.keys[key].node].datacenter
-    }
-
-    /// The key is written through this node from now on. A restarted node counts as a different one: it has forgotten
-    /// the times of earlier writes.
-    pub fn move_to(&mut self, key: KeyId, node: usize, is_same: bool) {
-        let key = &mut self.keys[key];
-        // An earlier write that failed may have a later time than the next write, and win.
-        if !is_same && self.levels.repairs {
-            key.loose.append(&mut key.refused);
-        }
-        key.node = node;
-    }
-
     /// Is nothing on its way to a replica that others acknowledged?
     pub fn is_settled(&self, key: KeyId, now: Moment) -> bool {
         self.keys[key].busy_until <= now
@@ -226,17 +202,17 @@ impl Oracle {
     }
 
     /// Returns the oldest version that a read through `node` may return now.
-    pub fn floor(&self, key: KeyId, node: usize, style: Style) -> u64 {
+    pub fn floor(&self, key: KeyId, node: usize) -> u64 {
         use ConsistencyLevel::{DcEachSafeQuorum, DcOne, DcQuorum, DcSafeQuorum};
         let Key { acknowledged_by: writer, acknowledged, .. } = self.keys[key];
         let (here, there) = (self.history.stands[node], self.history.stands[writer]);
-        let Levels { read, write, repairs, .. } = self.levels;
+        let Levels { read, write, .. } = self.levels;
         let has_majority = write > DcOne && (here.datacenter == there.datacenter || write == DcEachSafeQuorum);
         let held = match read {
             DcSafeQuorum | DcEachSafeQuorum => has_majority,
-            // If the answers of a quorum differ, any of them may be returned, unless they carry times. Without faults
-            // all replicas answer, and a majority has the version.
-            DcQuorum => (self.is_calm || repairs && style == Style::Get) && has_majority,
+            // If the answers of a quorum differ, any of them may be returned. Without faults all replicas answer,
+            // and a majority has the version.
+            DcQuorum => self.is_calm && has_majority,
             // The rack that acknowledged the write answers.
             DcOne => self.is_calm && write == DcOne && here == there,
         };
@@ -257,7 +233,6 @@ impl Oracle {
         if let Value::Error(text) = reply {
             self.errors += 1;
             if let Operation::Write(keys) = &asked.what {
-                keys.iter().for_each(|&(key, version)| _ = self.keys[key].refused.insert(version));
                 // Of several keys some may have been acknowledged.
                 let some = keys.iter().filter(|_| keys.len() > 1);
                 some.for_each(|(key, _)| self.keys[*key].busy_until = now + STRAGGLERS);
@@ -276,16 +251,13 @@ impl Oracle {
                     if version > key.acknowledged {
                         (key.acknowledged, key.acknowledged_by) = (version, node);
                     }
-                    key.refused.retain(|refused| *refused > version);
                 }
                 Ok(())
             }
-            (Operation::Read(keys, Style::Get), value) => {
-                self.judge_value(keys[0], Style::Get, value, (node, asked.at), span)
-            }
-            (Operation::Read(keys, style), Value::Array(values)) if values.len() == keys.len() => {
+            (Operation::Read(keys, Style::Get), value) => self.judge_value(keys[0], value, (node, asked.at), span),
+            (Operation::Read(keys, Style::Mget), Value::Array(values)) if values.len() == keys.len() => {
                 let mut pairs = keys.iter().zip(values);
-                pairs.try_for_each(|(key, value)| self.judge_value(*key, *style, value, (node, asked.at), span))
+                pairs.try_for_each(|(key, value)| self.judge_value(*key, value, (node, asked.at), span))
             }
             _ => Err("the reply does not fit the request".to_owned()),
         }
@@ -324,7 +296,6 @@ impl Oracle {
     fn judge_value(
         &mut self,
         wanted: KeyToRead,
-        style: Style,
         value: &Value,
         (node, asked_at): (usize, Moment),
         span: Span<'_>,
@@ -341,8 +312,8 @@ impl Oracle {
         {
             return Err(format!("{} was never given version {version}", key.name));
         }
-        // During a later write there may be no majority. With times the newest answer is returned anyway.
-        let decides = self.levels.read != ConsistencyLevel::DcQuorum || self.levels.repairs && style == Style::Get;
+        // During a later write there may be no majority.
+        let decides = self.levels.read != ConsistencyLevel::DcQuorum;
         let excuses = Excuses::of(&self.history, &key.name, self.levels);
         if let Some(write) = excuses.key.acknowledged(floor).filter(|_| decides || key.asked == floor) {
             let quorum = excuses.near(node).count() / 2 + 1;

@@ -28,7 +28,6 @@ pub struct Site {
     pub control: Arc<Control>,
     ring: Arc<Ring>,
     hash: HashKind,
-    has_times: bool,
     settings: MemberSettings,
     /// The counters of the threads, and those of the worker.
     stats: [Arc<Stats>; 2],
@@ -45,7 +44,7 @@ pub struct Site {
 }
 
 impl Site {
-    pub fn new(node: &node::Node, hash: HashKind, has_times: bool, (seed, skew): (u64, i64)) -> Site {
+    pub fn new(node: &node::Node, hash: HashKind, (seed, skew): (u64, i64)) -> Site {
         let own = node.ring.topology().own().clone();
         let advertised = HostPort { host: own.host, port: own.port };
         Site {
@@ -53,7 +52,6 @@ impl Site {
             control: node.control.clone(),
             ring: node.ring.clone(),
             hash,
-            has_times,
             settings: MemberSettings { has_redis: true, advertised, ..MemberSettings::default() },
             stats: [Stats::alone(), node.stats()],
             skew: skew.into(),
@@ -105,12 +103,7 @@ impl Environment for Site {
     }
 
     fn settings(&self) -> HealingSettings {
-        HealingSettings {
-            protocol: Protocol::Resp,
-            has_times: self.has_times,
-            keys_per_second: 50_000,
-            compare_percent: 2,
-        }
+        HealingSettings { protocol: Protocol::Resp, keys_per_second: 50_000, compare_percent: 2 }
     }
 
     fn topology(&self) -> Arc<Topology> {

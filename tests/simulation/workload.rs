@@ -1,13 +1,12 @@
 //! The clients of a simulated cluster: their requests and replies.
 //! Owns: the state of each client's connection. The oracle checks the replies.
 //!
-//! Every register has one writer. Without read repair this is one connection: after it is lost its keys are not written
-//! again, and the next connection writes new keys. With read repair a client continues with its keys, also through
-//! another node with another clock. So the writes of a key have an order, and it is known which of them must be
-//! visible. Requests without a reply may be repeated on the next connection.
+//! Every register has one writer, which is one connection: after it is lost its keys are not written again, and the next
+//! connection writes new keys. So the writes of a key have an order, and it is known which of them must be visible.
+//! Requests without a reply may be repeated on the next connection.
 //!
-//! Without read repair a client may also continue through another node with a key whose write failed: a write that was
-//! answered with an error must not be executed after the next one.
+//! A client may also continue through another node with a key whose write failed: a write that was answered with an
+//! error must not be executed after the next one.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -94,8 +93,6 @@ pub struct ClientBehaviour {
     pub many_keys: bool,
     /// Clients also remove keys.
     pub removes: bool,
-    /// A client continues with its keys on the next connection.
-    pub moves: bool,
     /// Requests without a reply are repeated.
     pub repeats: bool,
     /// After an error, the request is sent again through another node.
@@ -144,26 +141,19 @@ impl Client {
         let same_node = self.last.replace((self.node, life)) == Some((self.node, life));
         let mut again = std::mem::take(&mut self.unanswered);
         again.retain(|_| habits.repeats);
-        if habits.moves && self.keys.iter().all(|key| oracle.moves_to(*key, self.node)) && !self.keys.is_empty() {
-            self.keys.iter().for_each(|key| oracle.move_to(*key, self.node, same_node));
-        } else {
-            // Only the last version of a key may be written twice, and only if no other write of the key is under way.
-            let is_alone = |what: &Operation| match what {
-                Operation::Write(keys) => {
-                    same_node && keys.iter().all(|(key, version)| oracle.awaits_only(*key, *version))
-                }
-                _ => false,
-            };
-            again.retain(is_alone);
-            self.keys = std::mem::take(&mut self.refused);
-            self.keys.retain(|key| oracle.is_settled(*key, now));
-            for key in &self.keys {
-                oracle.move_to(*key, self.node, same_node);
-                again.push(Operation::Write(vec![(*key, oracle.begin_write(*key, false))]));
-            }
-            let new = self.keys.len()..KEYS_PER_CLIENT;
-            self.keys.extend(new.map(|_| oracle.new_key(self.number, self.node)));
+        // Only the last version of a key may be written twice, and only if no other write of the key is under way.
+        let is_alone = |what: &Operation| match what {
+            Operation::Write(keys) => same_node && keys.iter().all(|(key, version)| oracle.awaits_only(*key, *version)),
+            _ => false,
+        };
+        again.retain(is_alone);
+        self.keys = std::mem::take(&mut self.refused);
+        self.keys.retain(|key| oracle.is_settled(*key, now));
+        for key in &self.keys {
+            again.push(Operation::Write(vec![(*key, oracle.begin_write(*key, false))]));
         }
+        let new = self.keys.len()..KEYS_PER_CLIENT;
+        self.keys.extend(new.map(|_| oracle.new_key(self.number, self.node)));
         let mut bytes = Vec::new();
         for what in again {
             write(&what, habits, oracle, random, &mut bytes);
@@ -284,7 +274,7 @@ impl Client {
     /// Returns a request that reads one key.
     pub fn ask_for(&mut self, key: KeyId, lowest: u64, oracle: &mut Oracle, now: Moment) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let floor = oracle.floor(key, self.node, Style::Get);
+        let floor = oracle.floor(key, self.node);
         let what = Operation::Read(vec![KeyToRead { key, floor, lowest }], Style::Get);
         words(&oracle.read(key), &mut bytes);
         self.expect(what, oracle, now);
@@ -330,7 +320,7 @@ impl Client {
                 }
                 let wanted = |key: KeyId| KeyToRead {
                     key,
-                    floor: oracle.floor(key, self.node, style),
+                    floor: oracle.floor(key, self.node),
                     lowest: if oracle.is_held_to_replicas() { span(oracle.name(key), now).0 } else { 0 },
                 };
                 Operation::Read(keys.into_iter().map(wanted).collect(), style)

@@ -453,7 +453,7 @@ impl World {
         if life > 1 && heals && others_serve(&topology, |_| true) {
             node.control.replication.lack(MissingData::Writes);
         }
-        let mut site = Site::new(&node, self.settings.partitioner.hash, self.levels.repairs, (seed, skew));
+        let mut site = Site::new(&node, self.settings.partitioner.hash, (seed, skew));
         site.log = self.prepare_mode(number, &mut node);
         let member = &mut self.members[number];
         member.healer = heals.then(|| Healer::start(life, site, self.now));

@@ -152,15 +152,15 @@ pub fn set_state(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenia
     text(OK)
 }
 
-/// `enabled` and `disabled` will do, as they always did.
-pub fn read_repairs(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
-    let (enabled, answer) = match argument {
-        switch if switch.starts_with("enable") => (true, "Read Repairs: ENABLED\r\n"),
-        switch if switch.starts_with("disable") => (false, "Read Repairs: DISABLED\r\n"),
-        _ => return Err(AccessDenial::Argument),
-    };
-    admin.control.switches.set_read_repairs(enabled);
-    text(answer)
+/// C Dynomite's switch for read repair, which this node does not have. As there, `disabled` will do.
+pub fn read_repairs(_: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
+    match argument {
+        switch if switch.starts_with("disable") => text("Read Repairs: DISABLED\r\n"),
+        switch if switch.starts_with("enable") => {
+            Err(AccessDenial::Impossible("this node has no read repair: see docs/c-dynomite.md".to_owned()))
+        }
+        _ => Err(AccessDenial::Argument),
+    }
 }
 
 pub fn peer(admin: &Admin, argument: &str) -> Result<HttpReply, AccessDenial> {
@@ -320,7 +320,7 @@ mod tests {
             ("/state/get_state", "State: WRITES_ONLY\n"),
             ("/state/sleep", "refused: '/state/sleep' is not /state/<standby|writes_only|resuming|normal>\r\n"),
             ("/state/get_state", "State: WRITES_ONLY\n"),
-            ("/read_repairs/enable", "Read Repairs: ENABLED\r\n"),
+            ("/read_repairs/enable", "refused: this node has no read repair: see docs/c-dynomite.md\r\n"),
             ("/read_repairs/disabled", "Read Repairs: DISABLED\r\n"),
             ("/read_repairs", "refused: '/read_repairs' is not /read_repairs/<enable|disable>\r\n"),
         ]);

@@ -91,8 +91,6 @@ documents! {
     struct Reload { changed: Vec<String>, needs_restart: Vec<String> }
     /// `/v1/consistency`.
     struct Consistency { read: String, write: String }
-    /// `/v1/read-repairs`. Repairs are `effective` only if both consistency levels are above `dc_one`.
-    struct ReadRepairs { repairs: String, effective: bool }
     /// `/v1/leadership`.
     struct Leadership { mode: String, shards_led: u64 }
     /// `unmerged` counts the node's groups of shards with the same owners, including one whose merge is in progress.

@@ -257,7 +257,7 @@ fn admin() -> Admin {
     use dynomite_ring::ConsistencyLevel::DcOne;
     let registry = Arc::new(Registry::new(1));
     Admin {
-        control: Arc::new(Control::new(DcOne, DcOne, false, NodeState::Normal)),
+        control: Arc::new(Control::new(DcOne, DcOne, NodeState::Normal)),
         stats: registry.control(),
         registry,
         identity: NodeIdentity { pool: "dyn_o_mite".into(), datastore: "d".into(), ..NodeIdentity::default() },

@@ -294,16 +294,6 @@ pub fn set_consistency(admin: &Admin, request: &HttpRequest) -> Handled {
     consistency(admin, request)
 }
 
-pub fn read_repairs(admin: &Admin, _: &HttpRequest) -> Handled {
-    let repairs = if admin.control.switches.read_repairs() { "on" } else { "off" };
-    done(api::ReadRepairs { repairs: repairs.to_owned(), effective: admin.control.switches.repairs_reads() })
-}
-
-pub fn set_read_repairs(admin: &Admin, request: &HttpRequest) -> Handled {
-    admin.control.switches.set_read_repairs(is_on(required(request, "repairs")?));
-    read_repairs(admin, request)
-}
-
 fn is_on(text: &str) -> bool {
     text.eq_ignore_ascii_case("on")
 }

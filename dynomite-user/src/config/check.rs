@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dynomite_base::{ConfiguredAddress, ValueError};
 use dynomite_protocol::{Database, Protocol};
-use dynomite_ring::{ConsistencyLevel, HashKind, HashTag};
+use dynomite_ring::{HashKind, HashTag};
 
 use super::options::{self, OptionKind, OptionRow, Unset};
 use super::parse::variables::{self, LITERAL_TAG};
@@ -257,19 +257,6 @@ impl Checker {
         nodes::seeds(config, &mut problems, &mut warnings);
         nodes::places(config, &line, &mut warnings);
         problems.extend(encryption::check(config, &line, &mut warnings));
-        if let (Protocol::Memcache, Some(at)) = (config.protocol, line("read_repairs_enabled"))
-            && config.read_repairs_enabled
-        {
-            warnings
-                .push(Problem::at(at, "directive \"read_repairs_enabled\" has no effect with memcached".to_owned()));
-        }
-        if config.read_repairs_enabled
-            && config.read_consistency.min(config.write_consistency) == ConsistencyLevel::DcOne
-            && let Some(at) = line("read_repairs_enabled")
-        {
-            let text = "directive \"read_repairs_enabled\" has no effect below dc_quorum, for reads and for writes";
-            warnings.push(Problem::at(at, text.to_owned()));
-        }
         if let (true, Some(at)) = (config.fill_empty_datastore, line("fill_empty_datastore"))
             && (config.protocol == Protocol::Memcache && config.replication == Replication::Plain
                 || !config.enable_gossip)
@@ -299,13 +286,11 @@ impl Checker {
                 warnings.push(Problem::at(at, format!("directive \"guard\" has no effect {why}")));
             }
         }
-        if let (HotKeysMode::Auto, Some(at)) = (config.hot_keys.mode, line("hot_keys")) {
-            let reasons = [
-                (config.protocol == Protocol::Memcache, "memcached, which does not report changed keys"),
-                (config.read_repairs_enabled, "read_repairs_enabled, which compares replicas at each read"),
-            ];
-            let warn = |(_, why)| Problem::at(at, format!("directive \"hot_keys\" has no effect with {why}"));
-            warnings.extend(reasons.into_iter().find(|(applies, _)| *applies).map(warn));
+        if let (HotKeysMode::Auto, Protocol::Memcache, Some(at)) =
+            (config.hot_keys.mode, config.protocol, line("hot_keys"))
+        {
+            let text = "directive \"hot_keys\" has no effect with memcached, which does not report changed keys";
+            warnings.push(Problem::at(at, text.to_owned()));
         }
         if config.hot_keys.value_max > config.hot_keys.memory {
             let text = "directive \"value_max\" must not be larger than \"memory\"";
@@ -337,7 +322,6 @@ impl Checker {
             let text = "directive \"cluster_redirects\" needs \"hash: redis_cluster\"";
             problems.push(Problem { line: line("cluster_redirects"), text: text.to_owned() });
         }
-        nodes::log(config, &line, &mut problems);
         secrets::check(config, &line, &mut problems);
         users::check(config, &line, &mut problems);
         self.problems.append(&mut problems);

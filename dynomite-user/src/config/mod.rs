@@ -138,7 +138,6 @@ pub struct Config {
 
     pub read_consistency: ConsistencyLevel,
     pub write_consistency: ConsistencyLevel,
-    pub read_repairs_enabled: bool,
     pub read_failover: ReadFailover,
     pub read_levels: dynomite_ring::ReadLevels,
     pub split_transactions: bool,
@@ -326,7 +325,6 @@ impl Config {
             environment: Platform::Aws,
             read_consistency: ConsistencyLevel::DcOne,
             write_consistency: ConsistencyLevel::DcOne,
-            read_repairs_enabled: false,
             read_failover: ReadFailover::Racks,
             read_levels: Default::default(),
             split_transactions: false,

@@ -11,7 +11,7 @@ use dynomite_cluster::{Seed, SeedProvider};
 use dynomite_protocol::Protocol;
 
 use super::problem::Problem;
-use super::{Config, ConfiguredDatastore, Replication};
+use super::{Config, ConfiguredDatastore};
 
 /// Returns the line in which the file sets an option.
 pub type LineOf<'a> = &'a dyn Fn(&str) -> Option<usize>;
@@ -48,14 +48,6 @@ fn is_same(one: &ConfiguredAddress, other: &ConfiguredAddress) -> bool {
         (ConfiguredAddress::Tcp(one), ConfiguredAddress::Tcp(other)) => one.port != 0 && collide(one, other),
         (ConfiguredAddress::Unix(one), ConfiguredAddress::Unix(other)) => one == other,
         _ => false,
-    }
-}
-
-/// The requirements of `replication: log`.
-pub fn log(config: &Config, line: LineOf<'_>, problems: &mut Vec<Problem>) {
-    if config.read_repairs_enabled && config.replication == Replication::Log {
-        let text = "directive \"replication\": log replaces read_repairs_enabled; remove that".to_owned();
-        problems.push(Problem { line: line("replication"), text });
     }
 }
 

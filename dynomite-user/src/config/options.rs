@@ -302,12 +302,6 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "write_consistency" Choice(LEVELS), Is("dc_one"), live write_consistency,
                 "How many replicas must answer a write. All replicas get it, whatever the level.",
                 |config, value| config.write_consistency = level("write_consistency", value.text())?;
-            "read_repairs_enabled" Flag, Is("false"), live read_repairs_enabled,
-                "The node stores a timestamp with each write. GET, HGET, SISMEMBER and ZSCORE read all racks, return \
-                 the newest value, and repair the other replicas. KEYS and SCAN show the keys that hold timestamps, \
-                 such as ._add-set. This option needs Redis and both levels above dc_one, and is unsafe for locks: see \
-                 docs/plain.md.",
-                |config, value| config.read_repairs_enabled = value.flag();
             "read_failover" Choice(ReadFailover::NAMES), Is("racks"), live read_failover,
                 "Which other replicas are asked for a dc_one read when the owner in this rack is down.",
                 |config, value| config.read_failover = choose(value.text(), ReadFailover::parse, ReadFailover::NAMES)?;

@@ -46,7 +46,7 @@ fn the_defaults_are_the_documented_ones() {
         (config.datastore_connections, config.local_peer_connections, config.remote_peer_connections),
         (1, 1, 1)
     );
-    assert!(config.preconnect && config.auto_eject_hosts && !config.read_repairs_enabled);
+    assert!(config.preconnect && config.auto_eject_hosts);
     assert_eq!(
         (config.partitioner.hash, config.partitioner.tag, config.secure),
         (HashKind::Murmur, None, Secure::None)
@@ -447,10 +447,6 @@ fn warnings_name_what_has_no_effect() {
     warned(
         "server_connections: [1, {a: b}]",
         &["line 6: directive \"server_connections\" has no effect: datastore_connections is what counts"],
-    );
-    warned(
-        "read_repairs_enabled: true",
-        &["line 6: directive \"read_repairs_enabled\" has no effect below dc_quorum, for reads and for writes"],
     );
     warned("replication: log\nhints_age_max: 1h", &["line 7: directive \"hints_age_max\" has no effect with the log"]);
     warned("replication: auto\nhints_age_max: 1h", &[]);

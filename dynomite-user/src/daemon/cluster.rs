@@ -378,7 +378,7 @@ impl Cluster {
     }
 
     pub fn own_release(&self) -> Release {
-        Release::own([self.settings.has_redis, self.control.switches.read_repairs(), self.tls.is_some()])
+        Release::own([self.settings.has_redis, self.tls.is_some()])
     }
 
     /// Lets nodes connect that are no members now, but may come back.

@@ -121,10 +121,6 @@ impl ModeEnvironment for Cluster {
         self.workers.len()
     }
 
-    fn repairs_reads(&self) -> bool {
-        self.control.switches.repairs_reads()
-    }
-
     fn has_tried_links(&self) -> bool {
         self.peer_registry.is_settled()
     }

@@ -76,9 +76,6 @@ impl Reloader {
         if has("write_consistency") {
             self.control.switches.set_write_consistency(config.write_consistency);
         }
-        if has("read_repairs_enabled") {
-            self.control.switches.set_read_repairs(config.read_repairs_enabled);
-        }
         self.log.set_format(log_format(config));
         self.cluster.reload_log_limits(config);
         super::heap::set_budget(config.memory_budget());

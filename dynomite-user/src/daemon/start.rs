@@ -51,10 +51,7 @@ fn fills_at_start(config: &Config, options: &RunOptions) -> bool {
 
 /// Returns true if the configuration lets the node change between plain replication and the log.
 fn may_switch(config: &Config, options: &RunOptions) -> bool {
-    config.replication == Replication::Auto
-        && !options.embedded_datastore
-        && !config.read_repairs_enabled
-        && options.admin_operation == 0
+    config.replication == Replication::Auto && !options.embedded_datastore && options.admin_operation == 0
 }
 
 fn configured_mode(config: &Config, options: &RunOptions) -> anyhow::Result<Configured> {
@@ -156,8 +153,7 @@ fn create_control(
 ) -> anyhow::Result<Control> {
     // `MemberJobs::begin` ends JOINING.
     let state = if fills_at_start(config, options) { NodeState::Joining } else { NodeState::Normal };
-    let mut control =
-        Control::new(config.read_consistency, config.write_consistency, config.read_repairs_enabled, state);
+    let mut control = Control::new(config.read_consistency, config.write_consistency, state);
     control.members.verifier = verifier;
     let users = config.load_users().map_err(|error| anyhow!("acl_file: {error}"))?;
     let source = config.acl_file.is_some().then(|| config.clone());

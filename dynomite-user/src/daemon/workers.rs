@@ -18,7 +18,6 @@ use dynomite_base::{Address, Clock, ConfiguredAddress, HostPort, Stat};
 use dynomite_cluster::{PeerRegistry, Seed};
 use dynomite_protocol::peer::encryption;
 use dynomite_protocol::resp::encode;
-use dynomite_protocol::resp::repair::Script;
 use dynomite_protocol::{Limits, Protocol};
 use dynomite_proxy::connection::budget::Shares;
 use dynomite_proxy::connection::descriptors::{Descriptors, ReservedDescriptors};
@@ -352,11 +351,6 @@ pub fn in_memory_settings(options: &[&str]) -> event_loop::WorkerSettings {
 fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSettings {
     let SettingsSource { workers, admin_operation, datastore, certificates } = source;
     let (workers, admin_operation) = (*workers, *admin_operation);
-    // Loads the scripts in advance, so that all pipelined requests can use digests.
-    let offers = match config.protocol {
-        Protocol::Resp if config.read_repairs_enabled => Script::ALL.map(Script::load).to_vec(),
-        _ => Vec::new(),
-    };
     let request_bytes_max = config.byte_limits().request;
     event_loop::WorkerSettings {
         protocol: config.protocol,
@@ -374,7 +368,6 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
             databases: config.served_databases(),
             datastore_connections: config.datastore_connections,
             greeting: greeting(config),
-            offers,
             private_max: PRIVATE_MAX,
             client_output_max: config.byte_limits().client_output,
             subscriber_output_max: config.subscriber_output_bytes_max,

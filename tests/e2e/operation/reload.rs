@@ -28,7 +28,6 @@ const CASES: &[Case] = &[
     ("allow_dangerous_commands", "true", |node| !said(node, "REPLICAOF 127.0.0.1 no-port").contains("drop its data")),
     ("read_consistency", "dc_quorum", |node| node.get("/v1/consistency").contains("\"read\":\"DC_QUORUM\"")),
     ("write_consistency", "dc_quorum", |node| node.get("/v1/consistency").contains("\"write\":\"DC_QUORUM\"")),
-    ("read_repairs_enabled", "true", |node| node.get("/v1/read-repairs").contains("\"repairs\":\"on\"")),
     ("wrong_passwords_max", "2", |node| {
         let mut client = node.client();
         (0..2).for_each(|_| _ = client.ask("AUTH app guess"));

@@ -81,7 +81,6 @@ fn a_new_cluster_with_several_racks_requires_the_log_and_added_hosts_follow_thei
         ("d/r1=a d/r2=b --set data_store=1", None),
         ("d/r1=a d/r2=b --datastore memcached", Some("replication: log")),
         ("d/r1=a,b --datastore memcached", None),
-        ("d/r1=a d/r2=b --set read_repairs_enabled=true", None),
     ] {
         let root = tempfile::tempdir().unwrap();
         for hosts in [first, "d/r3=c"] {

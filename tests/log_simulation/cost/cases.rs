@@ -105,7 +105,7 @@ fn a_rename_copies_no_large_key() {
 #[test]
 fn the_recorder_is_sent_once_for_a_repeated_script_and_for_many_different_ones() {
     let script = "redis.call('INCR',KEYS[1])";
-    let digest = String::from_utf8(dynomite_protocol::resp::repair::sha(script.as_bytes()).to_vec()).unwrap();
+    let digest = String::from_utf8(dynomite_protocol::resp::script_digest::sha(script.as_bytes()).to_vec()).unwrap();
     let by_digest = |number| if number < 2 { format!("EVAL {script} 1 n") } else { format!("EVALSHA {digest} 1 n") };
     assert_eq!(cause_of_writes(&[3], 1, by_digest), None);
     assert_eq!(cause_of_writes(&[3], 1, |_| format!("EVAL {script} 1 n")), None);

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 
 use dynomite_log::Value as Reply;
 use dynomite_protocol::resp::encode;
-use dynomite_protocol::resp::repair::sha;
+use dynomite_protocol::resp::script_digest::sha;
 use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value, Variadic};
 
 use super::NULL;

@@ -25,8 +25,8 @@ use std::sync::OnceLock;
 
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::commands::find;
-use dynomite_protocol::resp::repair::Sha;
 use dynomite_protocol::resp::scan::ReplyScanner;
+use dynomite_protocol::resp::script_digest::Sha;
 use dynomite_protocol::resp::{encode, facts, transaction};
 use dynomite_protocol::{Request, Scanned};
 

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use dynomite_protocol::resp::commands::{COMMANDS, find};
 use dynomite_protocol::resp::encode;
-use dynomite_protocol::resp::repair::{Sha, sha};
+use dynomite_protocol::resp::script_digest::{Sha, sha};
 
 use super::lua::{self, Compiled};
 use super::{DISK_FULL, Datastore, OK, OUT_OF_MEMORY, Refused, has_flag, is, number};

@@ -30,9 +30,6 @@ pub enum Excuse {
     /// A fault separated the coordinator from a possible leader. Each node chooses the leader by itself, and the other
     /// replicas do not check its decision.
     LeaderChange,
-    /// Read repair repeats a write with a later time if a replica has skipped it. A release that overlapped the next grant through
-    /// another node can remove that grant then.
-    RepeatedRelease,
     /// A replica that lost its data answers before it has the key again.
     WipedReplicaAnswers,
 }
@@ -116,14 +113,6 @@ impl<'a> Excuses<'a> {
             .then_some(change)
             .or_else(|| self.lost(first))
             .or_else(|| self.wiped_answer(first, second.node, 1))
-    }
-
-    /// Returns an excuse if this release of a lock may be executed again after that grant to another client.
-    pub fn repeated(self, release: &Write, grant: &Write) -> Option<Excuse> {
-        let overlap = release.sent <= grant.ended && grant.sent <= release.ended;
-        let is_other =
-            matches!((release.action, grant.action), (Action::Release(one), Action::Acquire(other)) if one != other);
-        (self.levels.repairs && overlap && is_other && release.node != grant.node).then_some(Excuse::RepeatedRelease)
     }
 
     /// Returns an excuse if replicas may apply these two writes in different orders.

@@ -23,8 +23,6 @@ pub fn judge(excuses: Excuses<'_>, replicas: &[Content], ledger: &mut Ledger) {
         let excuse = before.find_map(|write| excuses.unseen_by_leader(write, grant));
         // Another order at a replica matters only if that replica becomes the leader, or the leader's source.
         let excuse = excuse.or(reordered.filter(|_| excuses.is_disturbed()));
-        let removed = |held: &&Write| releases.iter().find_map(|release| excuses.repeated(release, held));
-        let excuse = excuse.or_else(|| grants[..earlier].iter().find_map(removed));
         let details = || format!("grant {} ({:?}) follows {released} releases", earlier + 1, grant.action);
         ledger.record(Check::OneHolder, name, excuse, (earlier > released).then(details));
     }

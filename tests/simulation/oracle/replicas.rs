@@ -14,8 +14,6 @@ pub struct Replica {
     pub node: usize,
     pub stand: Stand,
     pub reply: Vec<u8>,
-    /// The key was read through this datacenter after all faults had ended.
-    pub was_read: bool,
 }
 
 /// One replica of any key.
@@ -43,7 +41,7 @@ impl Oracle {
         differ
     }
 
-    /// Checks that a register has its last acknowledged version, and that reads have repaired it.
+    /// Checks that a register has its last acknowledged version.
     pub fn judge_register(&mut self, key: KeyId, replicas: &[Replica]) -> Result<(), String> {
         let register = &self.keys[key];
         let name = &register.name;
@@ -66,10 +64,8 @@ impl Oracle {
         let excuses = Excuses::of(&self.history, name, self.levels);
         let write = excuses.key.acknowledged(register.acknowledged);
         let has_it = |seen: Seen| register.may_be(seen, register.acknowledged);
-        let mut majorities = Vec::new();
         for racks in held.chunk_by(|(one, _), (next, _)| one.stand.datacenter == next.stand.datacenter) {
             let (node, quorum) = (racks[0].0.node, racks.len() / 2 + 1);
-            let read: Vec<_> = racks.iter().filter(|(replica, _)| replica.was_read).collect();
             if let Some(write) = write {
                 let is_promised =
                     self.levels.write == ConsistencyLevel::DcEachSafeQuorum || self.history.is_near(node, write.node);
@@ -83,11 +79,6 @@ impl Oracle {
                     let failure = (have < needed).then(|| details("too few replicas have it"));
                     self.ledger.record(Check::RegisterKept, name, excuse, failure);
                 }
-                if is_promised && !read.is_empty() {
-                    let is_stale = read.iter().any(|(_, seen)| !has_it(*seen));
-                    let failure = is_stale.then(|| details("a replica lacks the acknowledged version"));
-                    self.ledger.record(Check::ReadRepaired, name, excuse, failure);
-                }
                 // Without healers a replica never gets a write that it has missed.
                 let must_have = |node| self.levels.heals || !self.history.may_miss(excuses.key, write, node);
                 for (replica, seen) in racks.iter().filter(|(replica, _)| must_have(replica.node)) {
@@ -95,19 +86,6 @@ impl Oracle {
                     self.ledger.record(Check::RegisterKept, name, excuses.lost(write), failure);
                 }
             }
-            let is_like = |one: &Replica| read.iter().filter(|(other, _)| other.reply == one.reply).count();
-            if let Some((most, seen)) = read.iter().find(|(replica, _)| is_like(replica) >= quorum) {
-                // A value that only a minority holds was not acknowledged. It may have been removed from the others.
-                let differ = *seen != Seen::Nothing && is_like(most) < read.len();
-                let failure = differ.then(|| details("a replica differs from the majority"));
-                self.ledger.record(Check::ReadRepaired, name, None, failure);
-                majorities.push(&most.reply);
-            }
-        }
-        // A read that asks all datacenters repairs one that missed a write.
-        if self.levels.read == ConsistencyLevel::DcEachSafeQuorum && replicas.iter().all(|replica| replica.was_read) {
-            let differ = majorities.iter().any(|reply| *reply != majorities[0]);
-            self.ledger.record(Check::ReadRepaired, name, None, differ.then(|| details("datacenters differ")));
         }
         Ok(())
     }

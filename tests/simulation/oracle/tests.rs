@@ -41,10 +41,6 @@ fn fails(check: Check, faults: &[(Moment, Fault)], requests: &[Request], replica
 }
 
 fn judge(faults: &[(Moment, Fault)], requests: &[Request], replicas: [&str; 3]) -> Oracle {
-    judge_with(false, faults, requests, replicas)
-}
-
-fn judge_with(repairs: bool, faults: &[(Moment, Fault)], requests: &[Request], replicas: [&str; 3]) -> Oracle {
     let stands = (0..3).map(|rack| Stand { datacenter: 0, rack }).collect();
     let mut history = History::new(stands, Box::new(|_| vec![0, 1, 2]));
     history.faults = faults.to_vec();
@@ -58,7 +54,7 @@ fn judge_with(repairs: bool, faults: &[(Moment, Fault)], requests: &[Request], r
         let write = history.record_request("key", action, node, node as u32, at(millis));
         history.record_reply(&write, &reply, at(millis + 1));
     }
-    let levels = Levels { read: DcSafeQuorum, write: DcSafeQuorum, repairs, hot_keys: false, heals: true };
+    let levels = Levels { read: DcSafeQuorum, write: DcSafeQuorum, hot_keys: false, heals: true };
     let mut oracle = Oracle::new(levels, faults.is_empty(), history);
     let content = |node: usize| Content { node, words: replicas[node].split_whitespace().map(String::from).collect() };
     oracle.judge_content("key", &[0, 1, 2].map(content));
@@ -143,22 +139,17 @@ fn an_element_or_a_lock_goes_to_two_clients_only_if_the_leader_can_have_changed(
 }
 
 #[test]
-fn only_read_repair_may_repeat_a_release_that_overlaps_the_next_grant() {
-    let is_excused = |repairs, (millis, node)| {
+fn a_release_that_overlaps_the_next_grant_excuses_no_second_holder() {
+    for (millis, node) in [(100, 1), (100, 0), (500, 1)] {
         let requests = [
             (0, 0, Acquire(1), "ok"),
             (100, 0, Release(1), "ok"),
             (millis, node, Acquire(2), "ok"),
             (900, 2, Acquire(3), "ok"),
         ];
-        judge_with(repairs, &[], &requests, ["3"; 3])
-            .ledger
-            .violations
-            .iter()
-            .all(|violation| violation.check != Check::OneHolder)
-    };
-    assert!(is_excused(true, (100, 1)));
-    assert!(!is_excused(false, (100, 1)) && !is_excused(true, (100, 0)) && !is_excused(true, (500, 1)));
+        let violations = judge(&[], &requests, ["3"; 3]).ledger.violations;
+        assert!(violations.iter().any(|violation| violation.check == Check::OneHolder), "{millis} {node}");
+    }
 }
 
 #[test]

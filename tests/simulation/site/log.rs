@@ -52,10 +52,6 @@ impl ModeEnvironment for Site {
         1
     }
 
-    fn repairs_reads(&self) -> bool {
-        false
-    }
-
     fn has_tried_links(&self) -> bool {
         !self.topology().nodes().skip(1).filter_map(|(_, node)| self.status(node)).any(|peer| peer.awaits_first_try())
     }

@@ -21,12 +21,12 @@ pub fn execute(data: &mut Data, words: &[&[u8]], millis: u64, wrote: &mut Vec<Ve
             restore(data, key, lives, dump, millis, wrote);
             Some(b"+OK\r\n".to_vec())
         }
-        (name @ (b"EVAL" | b"EVAL_RO"), [_, text, _, keys @ .., _, has_times])
-            if *text == compare::command(&[], "0", false, name == b"EVAL_RO")[1] =>
+        (name @ (b"EVAL" | b"EVAL_RO"), [_, text, _, keys @ .., _])
+            if *text == compare::command(&[], "0", name == b"EVAL_RO")[1] =>
         {
             let mut reply = format!("*{}\r\n", keys.len()).into_bytes();
             for key in keys {
-                reply.extend(bulk(digest(data, key, *has_times == b"1", millis).as_bytes()));
+                reply.extend(bulk(digest(data, key, millis).as_bytes()));
             }
             Some(reply)
         }
@@ -91,14 +91,14 @@ fn restore(data: &mut Data, key: &[u8], lives: &[u8], dump: &[u8], millis: u64, 
     wrote.extend(words.into_iter().filter(|word| name_and_version(word).is_some()));
 }
 
-fn digest(data: &mut Data, key: &[u8], has_times: bool, millis: u64) -> String {
-    let text = dump(data, key, millis).map_or_else(String::new, |dump| {
-        let mut hasher = DefaultHasher::new();
-        dump.hash(&mut hasher);
-        let expires = !ask(data, &[b"PTTL", key], millis).text().starts_with('-');
-        format!("{}{:016x}", if expires { 'e' } else { 'k' }, hasher.finish())
-    });
-    let times = [b"._add-set", b"._rem-set"].into_iter().filter(|_| has_times);
-    let times = times.map(|set| ask(data, &[b"ZSCORE", set, key], millis).text().parse::<f64>().unwrap_or(0.0));
-    format!("{text}@{:.0}", times.fold(0.0, f64::max))
+fn digest(data: &mut Data, key: &[u8], millis: u64) -> String {
+    dump(data, key, millis).map_or_else(
+        || "no".to_owned(),
+        |dump| {
+            let mut hasher = DefaultHasher::new();
+            dump.hash(&mut hasher);
+            let expires = !ask(data, &[b"PTTL", key], millis).text().starts_with('-');
+            format!("{}{:018x}", if expires { 'e' } else { 'k' }, hasher.finish())
+        },
+    )
 }

@@ -41,14 +41,12 @@ impl Scenario {
     fn random(seed: u64, random: &mut Random) -> Scenario {
         let nodes = cluster(random);
         let (read, write) = (random.pick(&ConsistencyLevel::ALL), random.pick(&ConsistencyLevel::ALL));
-        let repairs = read.min(write) > ConsistencyLevel::DcOne && random.below(3) > 0;
-        let levels = Levels {
-            read,
-            write,
-            repairs,
-            hot_keys: read == ConsistencyLevel::DcOne && seed.is_multiple_of(2),
-            heals: true,
-        };
+        // The result is unused. Without this draw, the fixed seeds would play other scenarios.
+        if read.min(write) > ConsistencyLevel::DcOne {
+            random.below(3);
+        }
+        let levels =
+            Levels { read, write, hot_keys: read == ConsistencyLevel::DcOne && seed.is_multiple_of(2), heals: true };
         let is_calm = random.one_in(4);
         let mut habits = ClientBehaviour {
             pipeline_max: random.pick(&[1, 2, 6]),
@@ -56,7 +54,6 @@ impl Scenario {
             value_bytes_max: random.pick(&[0, 10, 300]),
             many_keys: random.one_in(2),
             removes: read > ConsistencyLevel::DcOne && random.one_in(2),
-            moves: repairs,
             repeats: random.one_in(2),
             asks_elsewhere: false,
             transactions: random.one_in(2),
@@ -77,7 +74,7 @@ impl Scenario {
         // Not where something may be in the network for longer than a request's timeout.
         let is_slow = |(_, fault): &(Moment, Fault)| matches!(fault, Fault::Delay { by, .. } if *by > MOVE_PAUSE);
         let is_each = is_far && write == ConsistencyLevel::DcEachSafeQuorum;
-        habits.asks_elsewhere = !repairs && !is_each && !faults.iter().any(is_slow);
+        habits.asks_elsewhere = !is_each && !faults.iter().any(is_slow);
         // In some runs a node has room for about 50 hints.
         let hint_bytes_max = if seed % 5 == 2 { 4000 } else { usize::MAX };
         Scenario { nodes, levels, habits, clients, faults, hint_bytes_max }

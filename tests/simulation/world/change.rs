@@ -97,7 +97,7 @@ impl MemberChange {
     /// members change (`oracle::excuses`), so only a joining node crashes there.
     pub fn scenario(&self, random: &mut Random) -> Scenario {
         let level = random.pick(&[ConsistencyLevel::DcOne, ConsistencyLevel::DcQuorum]);
-        let levels = Levels { read: level, write: level, repairs: false, hot_keys: false, heals: true };
+        let levels = Levels { read: level, write: level, hot_keys: false, heals: true };
         let (count, mut faults) = (self.nodes.len(), Vec::new());
         let at = Moment(0)
             + BEGIN

@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use dynomite_base::{Moment, Stat};
 use dynomite_replication::healing::healer::ComparisonJob;
-use dynomite_ring::{ConsistencyLevel, NodeState};
+use dynomite_ring::NodeState;
 use dynomite_tests::resp::Value;
 
 use super::{Member, Phase, World};
 use crate::oracle::{Content, Replica};
 use crate::workload::Client;
 
-/// Number of reads of each key, and the time between them. The first ones repair; some repairs are delayed.
+/// Number of reads of each key, and the time between them.
 const LOOKS: usize = 2;
 const BETWEEN_LOOKS: Duration = Duration::from_secs(4);
 /// Replicas must be equal after so long.
 const HEAL_MAX: Duration = Duration::from_secs(90);
 const STEP: Duration = Duration::from_millis(500);
-/// The prefixes of the keys that nodes keep for themselves.
-const INTERNAL_KEYS: [&str; 4] = ["dyn_o_mite:", "._add-set", "._rem-set", "._run-set"];
+/// The prefix of the keys that nodes keep for themselves.
+const INTERNAL_KEYS: &str = "dyn_o_mite:";
 
 impl World {
     /// Ends all faults. There are no more requests.
@@ -151,7 +151,7 @@ impl World {
         let now = self.now;
         let stored = self.members.iter_mut().flat_map(|member| member.store.keys(now));
         let mut names: BTreeSet<String> = stored.map(|key| String::from_utf8_lossy(&key).into_owned()).collect();
-        names.retain(|name| !INTERNAL_KEYS.iter().any(|prefix| name.starts_with(prefix)));
+        names.retain(|name| !name.starts_with(INTERNAL_KEYS));
         names.extend(self.oracle.history.keys.keys().cloned());
         let mut differing = Vec::new();
         for name in names {
@@ -174,16 +174,12 @@ impl World {
 
     /// Checks that the replicas of each register hold its acknowledged version.
     pub(super) fn expect_registers(&mut self) -> Result<(), String> {
-        let looked: Vec<usize> = self.clients.iter().map(|client| self.members[client.node].stand.datacenter).collect();
-        let all = self.levels.read == ConsistencyLevel::DcEachSafeQuorum;
         for key in 0..self.oracle.keys() {
-            let is_looked_at = self.levels.repairs && self.latest_keys().contains(&key);
             let mut replicas = Vec::new();
             for &node in &self.oracle.history.keys[self.oracle.name(key)].replicas {
                 let Member { stand, store, .. } = &mut self.members[node];
-                let was_read = is_looked_at && (all || looked.contains(&stand.datacenter));
                 let reply = store.ask(&self.oracle.read(key), self.now);
-                replicas.push(Replica { node, stand: *stand, reply, was_read });
+                replicas.push(Replica { node, stand: *stand, reply });
             }
             replicas.sort_by_key(|replica| replica.stand.datacenter);
             self.oracle.judge_register(key, &replicas)?;

@@ -42,7 +42,7 @@ pub struct Gossip {
 
 impl Gossip {
     fn table(&mut self, now: Moment) -> Vec<GossipEntry> {
-        let (control, release) = (&self.site.control, Some(Release::own([true, false, false])));
+        let (control, release) = (&self.site.control, Some(Release::own([true, false])));
         let state = control.node.state();
         self.said = (seconds(now).max(self.said.0 + u64::from(self.said.1 != state)), state);
         let knowledge = if control.fence.is_switching() { RingKnowledge::Switching } else { self.knowledge };

@@ -140,7 +140,7 @@ impl Modes {
             counts: ModeCounts::default(),
             history: vec![format!("racks {shape:?} of {per_rack}, {level:?}, state_directory: {is_kept}")],
         };
-        let levels = Levels { read: level, write: level, repairs: false, hot_keys: false, heals: true };
+        let levels = Levels { read: level, write: level, hot_keys: false, heals: true };
         let (clients, faults) = Default::default();
         (modes, Scenario { nodes, levels, clients, faults, hint_bytes_max: usize::MAX, ..Scenario::of(0) })
     }

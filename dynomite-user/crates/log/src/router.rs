@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 use dynomite_protocol::ScriptUse;
-use dynomite_protocol::resp::repair::Sha;
+use dynomite_protocol::resp::script_digest::Sha;
 
 use self::acknowledged::Acknowledged;
 use self::choice::{Choice, choose};

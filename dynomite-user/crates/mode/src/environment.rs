@@ -29,7 +29,6 @@ pub trait ModeEnvironment: ClusterEnvironment {
         self.settings().protocol == Protocol::Memcache
     }
     fn workers(&self) -> usize;
-    fn repairs_reads(&self) -> bool;
     /// Returns true if the first attempt to reach each member has ended.
     fn has_tried_links(&self) -> bool;
     /// Waits for at most this time while the node is plain.

@@ -200,9 +200,7 @@ impl<'a> Switch<'a> {
             };
             Some(format!("{} {why}", shown(&address)))
         };
-        let repairs = || cluster.repairs_reads().then(|| "this node repairs reads".to_owned());
-        let of_members = || topology.nodes().skip(1).find_map(of_member);
-        let of_others = of_members().or_else(repairs);
+        let of_others = topology.nodes().skip(1).find_map(of_member);
         let is_urgent = of_others.is_none();
         of_ring.map(str::to_owned).or_else(|| self.refusal(is_urgent)).or(of_others)
     }

@@ -121,7 +121,7 @@ pub fn takes(request: &Request<'_>) -> bool {
 }
 
 /// Returns true if a C peer accepts a key of this length.
-pub fn fits(key: &[u8]) -> bool {
+fn fits(key: &[u8]) -> bool {
     !key.is_empty() && key.len() <= KEY_BYTES_MAX
 }
 

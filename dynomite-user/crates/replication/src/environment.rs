@@ -16,8 +16,6 @@ use crate::conversation::Conversation;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HealingSettings {
     pub protocol: Protocol,
-    /// Datastores have the times of writes, for read repair.
-    pub has_times: bool,
     pub keys_per_second: u32,
     /// How much of the datastores' time the regular comparison may take; 0: there is none.
     pub compare_percent: u32,

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// Ordered from weakest to strongest. Read repair needs more than `DcOne`.
+/// Ordered from weakest to strongest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum ConsistencyLevel {

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-/// The names of the bits, from the lowest on. Bits of later versions are passed on.
-pub const FEATURES: [&str; 4] = ["copies_keys", "read_repairs", "peer_tls", ADMITS_NEWCOMERS];
+/// The numbers and names of the bits. Other bits are passed on. Bit 1 is reserved, because peers may set it.
+pub const FEATURES: [(u8, &str); 3] = [(0, "copies_keys"), (2, "peer_tls"), (3, ADMITS_NEWCOMERS)];
 /// See `newcomers`. It does not depend on the configuration.
 pub const ADMITS_NEWCOMERS: &str = "admits_newcomers";
 
@@ -18,9 +18,10 @@ impl Release {
     pub fn own(uses: [bool; FEATURES.len() - 1]) -> Release {
         let version =
             [env!("CARGO_PKG_VERSION_MAJOR"), env!("CARGO_PKG_VERSION_MINOR"), env!("CARGO_PKG_VERSION_PATCH")];
+        let bits = FEATURES.into_iter().zip(uses.into_iter().chain([true]));
         Release {
             version: version.map(|number| number.parse().unwrap_or(0)),
-            features: uses.iter().rev().fold(1, |bits, is_used| bits << 1 | u16::from(*is_used)),
+            features: bits.map(|((bit, _), is_used)| u16::from(is_used) << bit).sum(),
         }
     }
 
@@ -39,12 +40,26 @@ impl Release {
     }
 
     pub fn features(self) -> impl Iterator<Item = &'static str> {
-        FEATURES.into_iter().enumerate().filter(move |(bit, _)| self.features >> bit & 1 == 1).map(|(_, name)| name)
+        FEATURES.into_iter().filter(move |(bit, _)| self.features >> bit & 1 == 1).map(|(_, name)| name)
     }
 }
 
 impl fmt::Display for Release {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}+{}", self.version(), self.features)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_feature_keeps_its_bit() {
+        let bits = [[false, false], [true, false], [false, true]].map(|uses| Release::own(uses).features);
+        assert_eq!(bits, [8, 9, 12]);
+        let all = Release::parse("1.2.3+15").expect("valid");
+        assert_eq!(Vec::from_iter(all.features()), ["copies_keys", "peer_tls", ADMITS_NEWCOMERS]);
+        assert_eq!(all.to_string(), "1.2.3+15");
     }
 }

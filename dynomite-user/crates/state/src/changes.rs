@@ -17,7 +17,7 @@ pub enum Change {
         verb: PeerVerb,
         name: Option<String>,
     },
-    /// A consistency level, the timeout factor or read repair. Affects what the kernel may answer.
+    /// A consistency level or the timeout factor. Affects what the kernel may answer.
     Levels,
     /// The health of the datastore.
     Datastore,

@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn a_node_is_read_when_it_lacks_nothing() {
         let one = ConsistencyLevel::DcOne;
-        let control = Control::new(one, one, false, NodeState::Normal);
+        let control = Control::new(one, one, NodeState::Normal);
         control.replication.lack(MissingData::Writes);
         control.replication.lack(MissingData::Keys);
         control.replication.has(MissingData::Writes);

@@ -107,14 +107,14 @@ pub struct Control {
 }
 
 impl Control {
-    pub fn new(read: ConsistencyLevel, write: ConsistencyLevel, read_repairs: bool, state: NodeState) -> Control {
+    pub fn new(read: ConsistencyLevel, write: ConsistencyLevel, state: NodeState) -> Control {
         let changes = Changes::default();
         let node = Arc::new(Lifecycle::new(changes.clone(), state));
         let clients = Arc::new(Clients::new(changes.clone()));
         let fence = Arc::new(fence::Fence::new(changes.clone()));
         let datastore = Arc::new(DatastoreHealth::new(changes.clone()));
         Control {
-            switches: Switches::new(changes.clone(), read, write, read_repairs),
+            switches: Switches::new(changes.clone(), read, write),
             accounts: Accounts::new(changes.clone(), clients.clone()),
             caching: Arc::new(caching::Caching::new(changes.clone())),
             members: MemberState::default(),

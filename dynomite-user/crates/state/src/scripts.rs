@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dynomite_protocol::resp::encode;
-use dynomite_protocol::resp::repair::{Sha, sha};
+use dynomite_protocol::resp::script_digest::{Sha, sha};
 
 /// If clients send more than this, older scripts must be loaded again.
 const TEXTS_BYTES_MAX: usize = 16 << 20;

@@ -18,25 +18,18 @@ pub struct Switches {
     read_consistency: AtomicU8,
     write_consistency: AtomicU8,
     timeout_factor: AtomicU8,
-    read_repairs: AtomicBool,
     leads: AtomicBool,
     peer_switches: Mutex<PeerSwitches>,
     settings: Mutex<Vec<Setting>>,
 }
 
 impl Switches {
-    pub(crate) fn new(
-        changes: Changes,
-        read: ConsistencyLevel,
-        write: ConsistencyLevel,
-        read_repairs: bool,
-    ) -> Switches {
+    pub(crate) fn new(changes: Changes, read: ConsistencyLevel, write: ConsistencyLevel) -> Switches {
         Switches {
             changes,
             read_consistency: AtomicU8::new(read as u8),
             write_consistency: AtomicU8::new(write as u8),
             timeout_factor: AtomicU8::new(1),
-            read_repairs: AtomicBool::new(read_repairs),
             leads: AtomicBool::new(true),
             peer_switches: Mutex::default(),
             settings: Mutex::default(),
@@ -73,23 +66,6 @@ impl Switches {
         self.changes.notify(&Change::Levels);
     }
 
-    /// The switch for read repair. It also needs both levels above `DcOne`: see `repairs_reads`.
-    pub fn read_repairs(&self) -> bool {
-        self.read_repairs.load(Ordering::Relaxed)
-    }
-
-    pub fn set_read_repairs(&self, enabled: bool) {
-        self.read_repairs.store(enabled, Ordering::Relaxed);
-        self.changes.notify(&Change::Levels);
-    }
-
-    /// Returns true if requests are rewritten for read repair.
-    pub fn repairs_reads(&self) -> bool {
-        self.read_repairs()
-            && self.read_consistency() > ConsistencyLevel::DcOne
-            && self.write_consistency() > ConsistencyLevel::DcOne
-    }
-
     /// Returns false if the node leads a shard of the log only while no other replica can.
     pub fn leads(&self) -> bool {
         self.leads.load(Ordering::Relaxed)
@@ -115,7 +91,6 @@ impl Switches {
         let switches = [
             ("read_consistency", self.read_consistency().name()),
             ("write_consistency", self.write_consistency().name()),
-            ("read_repairs_enabled", if self.read_repairs() { "true" } else { "false" }),
         ];
         for (name, value) in switches {
             if let Some(setting) = settings.iter_mut().find(|setting| setting.name == name)
@@ -142,17 +117,7 @@ mod tests {
     use super::*;
 
     fn switches() -> Switches {
-        Switches::new(Changes::default(), ConsistencyLevel::DcOne, ConsistencyLevel::DcQuorum, true)
-    }
-
-    #[test]
-    fn repair_needs_the_switch_and_both_levels() {
-        let switches = switches();
-        assert!(!switches.repairs_reads());
-        switches.set_read_consistency(ConsistencyLevel::DcSafeQuorum);
-        assert!(switches.repairs_reads());
-        switches.set_read_repairs(false);
-        assert!(!switches.repairs_reads());
+        Switches::new(Changes::default(), ConsistencyLevel::DcOne, ConsistencyLevel::DcQuorum)
     }
 
     #[test]

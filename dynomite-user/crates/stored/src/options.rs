@@ -1,10 +1,10 @@
 //! The options that earlier releases had, and that files may still contain.
 //! Owns: the table that renames or drops each of them, and its messages. Knows nothing of: YAML, and today's table of options.
-//! The options of C Dynomite belong to today's table, even those without effect.
+//! The options of C Dynomite belong to today's table, even those without effect, unless they turn on a feature that is gone.
 
 use std::collections::BTreeMap;
 
-use Change::{Dropped, Renamed};
+use Change::{Dropped, DroppedIfOff, Renamed};
 
 /// An option within a map has a name such as `kernel.mode`. A renamed option stays in its map.
 const OLD_OPTIONS: &[OldOption] = &[
@@ -13,6 +13,14 @@ const OLD_OPTIONS: &[OldOption] = &[
     OldOption { name: "fill_bytes_per_second", change: Dropped("heal_keys_per_second limits a join") },
     OldOption { name: "kernel.shortcut", change: Dropped("for the same gain, give Redis a unixsocket") },
     OldOption { name: "legacy_metrics", change: Dropped("/metrics has only the names of docs/reference/metrics.md") },
+    OldOption {
+        name: "read_repairs_enabled",
+        change: DroppedIfOff {
+            instead: "the log keeps replicas equal",
+            steps: "turn read repair off on all running nodes, delete its keys in each datastore, and then remove this \
+                    line; docs/c-dynomite.md has the commands under \"Read repair\"",
+        },
+    },
 ];
 
 #[derive(Debug)]
@@ -27,6 +35,8 @@ pub enum Change {
     Renamed(&'static str),
     /// A clause that names the replacement. The value is ignored.
     Dropped(&'static str),
+    /// The same for a flag that is off. A file that turns it on is invalid, and `steps` says what to do.
+    DroppedIfOff { instead: &'static str, steps: &'static str },
 }
 
 impl OldOption {
@@ -42,7 +52,9 @@ impl OldOption {
     pub fn warning(&self) -> String {
         match self.change {
             Renamed(new) => format!("directive \"{}\" is now called \"{new}\": rename it", self.name),
-            Dropped(instead) => format!("directive \"{}\" no longer exists: remove it; {instead}", self.name),
+            Dropped(instead) | DroppedIfOff { instead, .. } => {
+                format!("directive \"{}\" no longer exists: remove it; {instead}", self.name)
+            }
         }
     }
 }
@@ -52,7 +64,7 @@ pub fn current_name(name: &str) -> Option<&str> {
     match OldOption::find(name).map(|old| old.change) {
         None => Some(name),
         Some(Renamed(new)) => Some(new),
-        Some(Dropped(_)) => None,
+        Some(Dropped(_) | DroppedIfOff { .. }) => None,
     }
 }
 
@@ -61,7 +73,13 @@ pub fn conflict(old: &str, new: &str) -> String {
     format!("directive \"{old}\" is the old name of \"{new}\", which is set, too: keep only \"{new}\"")
 }
 
-/// Renames and drops the old ones among these options, which `init` has saved.
+/// Returns the error for a file that turns on a feature that no longer exists.
+pub fn turned_on(name: &str, steps: &str) -> String {
+    format!("directive \"{name}\" turns on a feature that no longer exists: {steps}")
+}
+
+/// Renames and drops the old ones among these options, which `init` has saved. A flag that is on is dropped, too: otherwise
+/// `init --unset` could not remove it from the nodes' files.
 pub fn migrate(options: &mut BTreeMap<String, String>) -> Result<(), String> {
     for old in OLD_OPTIONS {
         if let (Some(value), Renamed(new)) = (options.remove(old.name), old.change)
@@ -84,7 +102,9 @@ mod tests {
 
     #[test]
     fn saved_options_get_todays_names() {
-        let mut saved = options("hints_directory=/a stats_token_file=/t fill_bytes_per_second=5 timeout=7");
+        let mut saved = options(
+            "hints_directory=/a stats_token_file=/t fill_bytes_per_second=5 read_repairs_enabled=true timeout=7",
+        );
         assert_eq!(migrate(&mut saved), Ok(()));
         assert_eq!(saved, options("state_directory=/a admin_token_file=/t timeout=7"));
     }

@@ -158,8 +158,6 @@ pub static ROUTES: &[HttpRoute] = &[
         "set the levels for new connections",
         v1::set_consistency,
     ),
-    read("/v1/read-repairs", "whether replicas that a read finds out of date are corrected", v1::read_repairs),
-    change("/v1/read-repairs", &[required("repairs", "on|off")], "switch read repair on or off", v1::set_read_repairs),
     read("/v1/timeout-factor", "the factor by which every timeout is multiplied", v1::timeout_factor),
     change("/v1/timeout-factor", &[required("factor", "1-10")], "multiplies every timeout", v1::set_timeout_factor),
     read("/v1/log-level", "the log level", v1::log_level),
@@ -305,5 +303,10 @@ pub static ROUTES: &[HttpRoute] = &[
     legacy_change("/peer", "<up|down|reset>/<name|all>", "as /v1/peers", actions::peer),
     legacy_read("/state/get_state", "as /v1/state", actions::state),
     legacy_change("/state", "<standby|writes_only|resuming|normal>", "as /v1/state", actions::set_state),
-    legacy_change("/read_repairs", "<enable|disable>", "as /v1/read-repairs", actions::read_repairs),
+    legacy_change(
+        "/read_repairs",
+        "<enable|disable>",
+        "disable has no effect, and enable is refused",
+        actions::read_repairs,
+    ),
 ];

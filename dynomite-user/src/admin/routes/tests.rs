@@ -122,7 +122,6 @@ fn switches_answer_with_their_new_position() {
         ("POST", "/v1/consistency?write=DC_QUORUM", r#"{"read":"DC_ONE","write":"DC_QUORUM"}"#),
         ("POST", "/v1/timeout-factor?factor=10", r#"{"factor":10}"#),
         ("POST", "/v1/log-level?level=7", r#"{"level":7}"#),
-        ("POST", "/v1/read-repairs?repairs=on", r#"{"repairs":"on","effective":false}"#),
     ] {
         assert_eq!(ask(&admin, method, path).text().trim_end(), text, "{path}");
     }

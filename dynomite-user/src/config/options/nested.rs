@@ -14,8 +14,8 @@ use crate::config::value::{GuardMode, HotKeysMode, KernelMode, LocalClients, Xdp
 /// The options inside `hot_keys:`.
 pub const HOT_KEYS: &[OptionRow] = rows! {
     "mode" Choice(HotKeysMode::NAMES), Is("off"),
-        "auto: the cache is on if the datastore has CLIENT TRACKING (Redis 6, not memcached) and read_repairs_enabled \
-         is false. off: the datastore serves every read.",
+        "auto: the cache is on if the datastore has CLIENT TRACKING (Redis 6, not memcached). off: the \
+         datastore serves every read.",
         |config, value| config.hot_keys.mode = choose(value.text(), HotKeysMode::parse, HotKeysMode::NAMES)?;
     "memory" Bytes(65_536, 1 << 40), Is("16mb"),
         "For the keys and values of all workers together.",

@@ -37,6 +37,23 @@ fn a_dropped_option_is_ignored() {
 }
 
 #[test]
+fn read_repair_is_dropped_if_it_is_off_and_refused_if_it_is_on() {
+    let warning =
+        "line 6: directive \"read_repairs_enabled\" no longer exists: remove it; the log keeps replicas equal";
+    for off in ["false", "No", "0", "null", "[off]"] {
+        let line = format!("read_repairs_enabled: {off}");
+        assert_eq!(config(&line), config(""), "{line}");
+        warned(&line, &[warning]);
+    }
+    for on in ["true", "ON", "1", "[yes]", "perhaps"] {
+        let problems = check(&with(&format!("read_repairs_enabled: {on}"))).expect_err(on);
+        let [problem] = &problems[..] else { panic!("{problems:?}") };
+        assert_eq!(problem.line, Some(6));
+        assert!(problem.text.contains("no longer exists: turn read repair off on all running nodes"), "{problem}");
+    }
+}
+
+#[test]
 fn an_option_within_a_map_is_dropped_only_there() {
     let old = "kernel:\n  shortcut: true\n  flows_max: 7";
     assert_eq!(config(old), config("kernel: {flows_max: 7}"));

@@ -61,7 +61,6 @@ impl Environment for Cluster {
     fn settings(&self) -> HealingSettings {
         HealingSettings {
             protocol: self.config.protocol,
-            has_times: self.config.read_repairs_enabled,
             keys_per_second: self.config.heal_keys_per_second.unwrap_or(25_000),
             compare_percent: self.config.compare_percent,
         }
@@ -222,7 +221,7 @@ pub fn member_settings(config: &Config, is_embedded: bool) -> MemberSettings {
         advertised: advertise::address(config, &seeds::environment),
         secures_own_rack: config.secure.covers(true, true),
         warm_time: config.warm_time,
-        may_have_log: config.replication == Replication::Auto && !config.read_repairs_enabled,
+        may_have_log: config.replication == Replication::Auto,
     }
 }
 

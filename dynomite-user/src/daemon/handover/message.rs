@@ -25,7 +25,6 @@ pub enum HandoverRequest {
 pub struct Switches {
     pub state: NodeState,
     pub timeout_factor: u8,
-    pub repairs_reads: bool,
     /// How long clients are to wait (CLIENT PAUSE); zero: they need not.
     pub client_pause: Duration,
     pub pauses_reads: bool,
@@ -75,22 +74,16 @@ impl HandoverRequest {
         match self {
             HandoverRequest::Serves(pid) => join(&["serves", &pid.to_string()], b""),
             HandoverRequest::Report => join(&["report"], b""),
-            HandoverRequest::Switches(Switches {
-                state,
-                timeout_factor,
-                repairs_reads,
-                client_pause,
-                pauses_reads,
-            }) => {
+            HandoverRequest::Switches(Switches { state, timeout_factor, client_pause, pauses_reads }) => {
                 let numbers = [
                     u64::from(*state as u8),
                     u64::from(*timeout_factor),
-                    u64::from(*repairs_reads),
                     client_pause.as_millis() as u64,
                     u64::from(*pauses_reads),
                 ];
-                let [state, factor, repairs, pause, reads] = numbers.map(|number| number.to_string());
-                join(&["switches", &state, &factor, &repairs, &pause, &reads], b"")
+                let [state, factor, pause, reads] = numbers.map(|number| number.to_string());
+                // The third number is reserved: the other process finds the following ones by their positions.
+                join(&["switches", &state, &factor, "0", &pause, &reads], b"")
             }
             HandoverRequest::PauseWrites(PauseCall { id, place, scope, limit }, step) => {
                 let numbers =
@@ -112,8 +105,11 @@ impl HandoverRequest {
             "switches" => HandoverRequest::Switches(Switches {
                 state: NodeState::from_number(number(bytes)?),
                 timeout_factor: number(bytes)?,
-                repairs_reads: number::<u8>(bytes)? == 1,
-                client_pause: Duration::from_millis(number(bytes)?),
+                client_pause: {
+                    // The third number is reserved.
+                    number::<u8>(bytes)?;
+                    Duration::from_millis(number(bytes)?)
+                },
                 pauses_reads: number::<u8>(bytes)? == 1,
             }),
             "pause-writes" => {
@@ -181,10 +177,11 @@ mod tests {
         let switches = Switches {
             state: NodeState::WritesOnly,
             timeout_factor: 3,
-            repairs_reads: true,
             client_pause: Duration::from_secs(5),
             pauses_reads: false,
         };
+        let words = ["switches", &(NodeState::WritesOnly as u8).to_string(), "3", "0", "5000", "0"];
+        assert_eq!(HandoverRequest::Switches(switches).bytes(), join(&words, b""), "each number keeps its position");
         let questions = [
             HandoverRequest::Serves(77),
             HandoverRequest::Report,

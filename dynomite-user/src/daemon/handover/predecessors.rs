@@ -172,7 +172,6 @@ impl PredecessorLinks {
         let switches = Switches {
             state: control.node.state(),
             timeout_factor: control.switches.timeout_factor(),
-            repairs_reads: control.switches.read_repairs(),
             client_pause: Duration::ZERO,
             pauses_reads: control.clients.client_pause().until(false).is_some(),
         };

@@ -95,16 +95,9 @@ impl Replaced {
                 return self.report().bytes();
             }
             HandoverRequest::Report => return self.report().bytes(),
-            HandoverRequest::Switches(Switches {
-                state,
-                timeout_factor,
-                repairs_reads,
-                client_pause,
-                pauses_reads,
-            }) => {
+            HandoverRequest::Switches(Switches { state, timeout_factor, client_pause, pauses_reads }) => {
                 control.node.set_state(state);
                 control.switches.set_timeout_factor(timeout_factor.into());
-                control.switches.set_read_repairs(repairs_reads);
                 control.clients.unpause_clients();
                 if !client_pause.is_zero() {
                     control.clients.pause_clients(self.clock.now() + client_pause, pauses_reads);

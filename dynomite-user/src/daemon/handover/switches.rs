@@ -38,7 +38,6 @@ pub fn text(config: &Config, switches: &Switches, log: &Log, is_kernel_off: bool
     let mut lines = vec![
         format!("read {} {}", config.read_consistency, switches.read_consistency()),
         format!("write {} {}", config.write_consistency, switches.write_consistency()),
-        format!("read-repairs {} {}", config.read_repairs_enabled, switches.read_repairs()),
         format!("timeout-factor {}", switches.timeout_factor()),
         format!("log-level {}", log.level()),
     ];
@@ -66,9 +65,6 @@ pub fn restore(text: &str, config: &Config, switches: &Switches, log: &Log, kern
             "write" => OptionOverride::<ConsistencyLevel>::parse(value)
                 .and_then(|kept| kept.under(config.write_consistency))
                 .map(|level| switches.set_write_consistency(level)),
-            "read-repairs" => OptionOverride::<bool>::parse(value)
-                .and_then(|kept| kept.under(config.read_repairs_enabled))
-                .map(|enabled| switches.set_read_repairs(enabled)),
             "timeout-factor" => value
                 .parse()
                 .ok()
@@ -132,7 +128,7 @@ mod tests {
 
     fn control(config: &Config) -> Control {
         let (read, write) = (config.read_consistency, config.write_consistency);
-        Control::new(read, write, config.read_repairs_enabled, NodeState::Normal)
+        Control::new(read, write, NodeState::Normal)
     }
 
     #[test]
@@ -158,7 +154,7 @@ mod tests {
         restore(&text, &edited, &after.switches, &log, &kernel);
         assert_eq!(after.switches.read_consistency(), ConsistencyLevel::DcSafeQuorum);
         assert_eq!(after.switches.write_consistency(), ConsistencyLevel::DcEachSafeQuorum);
-        assert_eq!((after.switches.timeout_factor(), after.switches.read_repairs()), (3, config.read_repairs_enabled));
+        assert_eq!(after.switches.timeout_factor(), 3);
         assert_eq!(*peers.lock().unwrap(), [(PeerVerb::Down, None), (PeerVerb::Up, Some("a".to_owned()))]);
         assert_eq!(
             (after.switches.peer_switches(), &*kernel.0.lock().unwrap()),

@@ -23,9 +23,6 @@ pub(super) fn routing(config: &Config, control: &Control, topology: &Topology) -
     if control.node.is_draining() {
         return Err("the node stops".into());
     }
-    if control.switches.repairs_reads() {
-        return Err("reads are repaired".into());
-    }
     let keys = keys(config, topology)?;
     if !control.fence.knows_ring() {
         return Err(RING_UNKNOWN.into());
@@ -158,7 +155,7 @@ mod tests {
     fn routing_of(text: &str) -> Result<KernelRouting, String> {
         let config = crate::config::check(text).expect("valid").config;
         let topology = members::topology(&config).expect("a topology");
-        let control = Control::new(config.read_consistency, config.write_consistency, false, NodeState::Normal);
+        let control = Control::new(config.read_consistency, config.write_consistency, NodeState::Normal);
         routing(&config, &control, &topology)
     }
 
@@ -194,7 +191,7 @@ mod tests {
     #[test]
     fn the_workers_get_the_deletions_of_a_node_that_has_begun_alone() {
         let config = crate::config::check(ALONE).unwrap().config;
-        let control = Control::new(config.read_consistency, config.write_consistency, false, NodeState::Normal);
+        let control = Control::new(config.read_consistency, config.write_consistency, NodeState::Normal);
         control.replication.lone_writes.set_recording(true);
         let routing = routing(&config, &control, &members::topology(&config).unwrap()).unwrap();
         assert_eq!(["set", "del", "hdel"].map(|name| knows(&routing, name).is_some()), [true, false, false]);

@@ -8,7 +8,7 @@ use dynomite_base::{HostPort, Stat, epoch_micros};
 use dynomite_protocol::Request;
 use dynomite_protocol::resp::acl::log::AclDenial;
 use dynomite_protocol::resp::encode::{self, Version};
-use dynomite_protocol::resp::repair::sha;
+use dynomite_protocol::resp::script_digest::sha;
 use dynomite_protocol::resp::session::{NodeFacts, REDIS_VERSION, Session, SessionRefusal, SessionResult};
 use dynomite_protocol::resp::{acl, glob};
 use dynomite_state::sentinels::{DOWN_AFTER, Profile, Standing};

@@ -34,7 +34,7 @@ impl Rig {
         let mut settings = in_memory_settings(&["timeout: 1000", "preconnect: true", "auto_eject_hosts: false"]);
         settings.coordinator.compares_clocks = false;
         change(&mut settings);
-        let control = Control::new(ConsistencyLevel::DcOne, ConsistencyLevel::DcOne, false, NodeState::Normal);
+        let control = Control::new(ConsistencyLevel::DcOne, ConsistencyLevel::DcOne, NodeState::Normal);
         let worker = Worker::in_memory(settings, Arc::new(sketch(topology)), Arc::new(control));
         let (datastore_dials, peer_dials, written, ends) = Default::default();
         let mut rig = Rig { worker, datastore_dials, peer_dials, written, ends };

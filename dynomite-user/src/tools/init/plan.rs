@@ -11,7 +11,6 @@ use dynomite_stored::options::{OldOption, current_name};
 use serde::{Deserialize, Serialize};
 
 use super::tokens;
-use crate::config;
 use crate::config::options::{GROUPS, OptionKind};
 
 pub const FORMAT: u32 = 1;
@@ -314,15 +313,9 @@ impl Plan {
 
     /// Gives a new cluster the options that must not change an existing one. Later nodes get the options of the first ones.
     pub fn choose_defaults(&mut self, datastore: Option<Datastore>) {
-        // The option may have any of the spellings of a flag.
-        let first = self
-            .nodes
-            .first()
-            .and_then(|node| config::check(&self.configuration(node, Start::AtOnce, Path::new("/"))).ok());
-        let repairs_reads = first.is_some_and(|first| first.config.read_repairs_enabled);
         // Scripts for releases up to 0.3.0 use `--set data_store=1`, also for a memcached that is too old for the log.
         let supports_log = datastore == Some(Datastore::Memcached) || !self.has_memcached();
-        if self.racks().len() > 1 && supports_log && !repairs_reads {
+        if self.racks().len() > 1 && supports_log {
             self.options.entry("replication".to_owned()).or_insert_with(|| "log".to_owned());
         }
         self.options.entry("protect_key_names".to_owned()).or_insert_with(|| "true".to_owned());

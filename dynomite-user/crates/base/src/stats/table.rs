@@ -247,10 +247,7 @@ stats! {
         quorum_mismatches, Counter, "requests to which replicas gave different replies";
         quorum_lost, Counter, "requests that failed because their consistency level could not be met";
         stragglers, Counter, "replies of replicas that came after the client had been answered";
-        read_repairs, Counter, "replicas repaired after a read";
-        read_repairs_failed, Counter, "repairs that a replica did not accept";
         relative_expiries, Counter, "times to live sent as they are: a datastore's clock differs or is not known";
-        write_retries, Counter, "writes repeated with a later timestamp because another node's clock was ahead";
         gossip_received, Counter, "gossip messages received from other nodes";
         gossip_refused, Counter, "entries and messages of gossip that are invalid, or come from hosts that are not members";
         gossip_dropped, Counter, "gossip messages dropped because too many were waiting";

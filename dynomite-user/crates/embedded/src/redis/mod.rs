@@ -13,7 +13,6 @@ mod hash;
 mod keys;
 mod list;
 mod node;
-mod repair;
 mod replay;
 mod script;
 mod sessions;
@@ -32,7 +31,6 @@ pub use store::Store;
 
 /// Returns the scripts that nodes send, for `Store::knowing`.
 pub fn scripts() -> &'static [NativeScript] {
-    static SCRIPTS: LazyLock<Vec<NativeScript>> =
-        LazyLock::new(|| repair::scripts().into_iter().chain(replay::scripts()).collect());
-    &SCRIPTS
+    static SCRIPTS: LazyLock<[NativeScript; 2]> = LazyLock::new(replay::scripts);
+    &*SCRIPTS
 }

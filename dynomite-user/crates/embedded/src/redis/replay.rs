@@ -1,8 +1,8 @@
 //! The scripts that repeat a pop on other replicas, as functions with the effects of the Lua texts in
 //! `protocol::resp::replay`.
 
-use dynomite_protocol::resp::repair::sha;
 use dynomite_protocol::resp::replay::{MOVE_ELEMENT, REMOVE_ELEMENTS};
+use dynomite_protocol::resp::script_digest::sha;
 
 use super::arguments::{Argv, count};
 use super::error::{CommandError, CommandResult};

@@ -6,8 +6,6 @@ bitflags::bitflags! {
     pub struct Flags: u32 {
         /// Every replica that executes the command replies `+OK`.
         const SAYS_OK = 1;
-        /// The reply is the new value of an integer.
-        const INTEGER = 1 << 1;
         /// The reply is a time in seconds, so replicas may differ by one.
         const SECONDS = 1 << 2;
         /// The reply is a time in milliseconds, so replicas may differ by a second.

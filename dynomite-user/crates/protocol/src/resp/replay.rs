@@ -12,7 +12,6 @@ mod conditional;
 use std::sync::LazyLock;
 
 use super::head::{ValueHead, number};
-use super::repair::lean;
 use super::{encode, options, results, transaction};
 use crate::Protocol;
 use crate::commands::{Flags, Keys, Leader, ONE, PopFrom, Replay};
@@ -365,6 +364,12 @@ impl<'a> ReplyElement<'a> {
 fn write<'a>(words: impl Iterator<Item = &'a [u8]>, count: usize, out: &mut Vec<u8>) {
     encode::array_head(count, out);
     words.for_each(|word| encode::bulk(word, out));
+}
+
+/// Removes comments and indentation from a script, because its text is sent with every request.
+fn lean<'a>(lines: impl Iterator<Item = &'a str>) -> String {
+    let lines = lines.map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("--"));
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 #[cfg(test)]

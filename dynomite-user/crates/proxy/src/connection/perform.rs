@@ -44,8 +44,6 @@ pub struct IoSettings {
     pub datastore_connections: usize,
     /// Commands at the start of every datastore connection (AUTH). Each has one reply.
     pub greeting: Vec<Vec<u8>>,
-    /// Further commands at the start of shared connections, which may fail (SCRIPT LOAD).
-    pub offers: Vec<Vec<u8>>,
     /// Maximum number of private datastore connections.
     pub private_max: usize,
     /// Maximum number of bytes queued for one client. Beyond it the client is disconnected.

@@ -100,8 +100,6 @@ impl<T: Transport> Io<T> {
             if is_for_resp3(self.settings.datastore_connections, index) {
                 datastore.offer(HELLO_3, Expect::Hello, self.now, &mut self.pool);
             }
-            let offers = &self.settings.offers;
-            offers.iter().for_each(|frame| datastore.offer(frame, Expect::Resp, self.now, &mut self.pool));
             let scripts = self.control.as_ref().map(|control| control.requests.scripts().loads());
             let scripts = scripts.into_iter().flatten();
             scripts.for_each(|frame| datastore.offer(&frame, Expect::Resp, self.now, &mut self.pool));

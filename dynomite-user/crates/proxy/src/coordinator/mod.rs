@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use dynomite_base::{Histogram, Moment, Stat, Stats};
 use dynomite_protocol::Databases;
-use dynomite_protocol::resp::repair::Sha;
+use dynomite_protocol::resp::script_digest::Sha;
 use dynomite_protocol::{Fault, Flags, Kind, Protocol, Reply, Request};
 use dynomite_ring::{Partitioner, PeerId, ReadLevels, Shards, Token, Topology};
 use dynomite_state::{Control, HotCache, PauseScope};
@@ -318,9 +318,6 @@ impl Coordinator {
             Some(Work::Transaction(_) | Work::Unblocked(_) | Work::Private(_)) => {
                 self.on_stateful_reply(ticket, reply, now, effects);
             }
-            Some(Work::Background(_)) => {
-                self.with_flight(now, effects, |flight, cx| flight.on_background(ticket, replica, Some(reply), cx));
-            }
             Some(Work::FanOut(_)) => self.run(now, effects, |flight, cx| flight.on_reply(ticket, replica, reply, cx)),
         }
     }
@@ -353,18 +350,12 @@ impl Coordinator {
                 self.answer_in_series(ticket, replica, Reply { frame: &error, is_error: true }, now, effects);
             }
             Some(Work::Probe(peer)) => self.flight.suspects.lose_probe(*peer),
-            Some(Work::Background(_)) => {
-                self.with_flight(now, effects, |flight, cx| flight.on_background(ticket, replica, None, cx));
-            }
             Some(Work::FanOut(_)) => self.run(now, effects, |flight, cx| flight.on_lost(ticket, replica, fault, cx)),
         }
     }
 
     /// Fails all requests whose deadline has passed.
     pub(crate) fn on_wake(&mut self, now: Moment, effects: &mut impl Effects) {
-        if self.flight.repair_state.wakes_at().is_some() {
-            self.with_flight(now, effects, Flight::run_deferred);
-        }
         self.end_pause(now, effects);
         self.ask_clocks(now, effects);
         while let Some(ticket) = self.flight.tickets.expired(now) {
@@ -379,9 +370,6 @@ impl Coordinator {
                     {
                         self.on_lost(leg, fault, now, effects);
                     }
-                }
-                Work::Background(_) => {
-                    self.with_flight(now, effects, |flight, cx| flight.on_background_deadline(ticket, cx));
                 }
                 Work::Early(_) => self.send_again(ticket, now, effects),
                 Work::Transaction(_) | Work::Unblocked(_) => {
@@ -415,9 +403,8 @@ impl Coordinator {
     }
 
     pub fn wakes_at(&self) -> Option<Moment> {
-        let (repairs, clocks) = (self.flight.repair_state.wakes_at(), self.clocks.wakes_at());
         let clients = self.paused_until.into_iter().chain(self.turns.wakes_at());
-        self.flight.tickets.next_deadline().into_iter().chain(repairs).chain(clocks).chain(clients).min()
+        self.flight.tickets.next_deadline().into_iter().chain(self.clocks.wakes_at()).chain(clients).min()
     }
 
     #[inline]

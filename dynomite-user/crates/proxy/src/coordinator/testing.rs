@@ -17,7 +17,7 @@ use crate::coordinator::{Admission, Coordinator, CoordinatorSettings, Requester}
 
 pub fn coordinator(topology: &str, route: RouteSettings) -> Coordinator {
     let one = ConsistencyLevel::DcOne;
-    let control = Arc::new(Control::new(one, one, false, NodeState::Normal));
+    let control = Arc::new(Control::new(one, one, NodeState::Normal));
     let settings = CoordinatorSettings {
         read_levels: None,
         protocol: Protocol::Resp,

@@ -7,7 +7,7 @@ use dynomite_protocol::Key;
 use dynomite_ring::PeerId;
 
 use super::catch_up::Digest;
-use super::compare::{differ, shown};
+use super::compare::shown;
 use super::pass::other_racks;
 use super::session::HealingSession;
 use crate::member_calls::CalledMember;
@@ -52,7 +52,7 @@ impl HealingSession<'_> {
             for (one, digests) in open.iter_mut().zip(digests) {
                 if one.digests.as_ref() != Some(&digests) {
                     one.digests = Some(digests);
-                } else if differ(&digests.0, &digests.1) {
+                } else if digests.0 != digests.1 {
                     (one.digests, one.confirmations) = (None, 0);
                     wrong.push(one.key.clone());
                 } else {

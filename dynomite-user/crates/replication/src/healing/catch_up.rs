@@ -272,7 +272,8 @@ mod tests {
         let behind: Vec<_> = behind.iter().map(|(peer, at)| (PeerId(*peer), missed(*at))).collect();
         let found = match origin(PeerId::SELF, &replicas, &behind, false) {
             KeySource::Unclear => {
-                let held: Vec<Digest> = held.bytes().map(|byte| vec![byte]).collect();
+                let held: Vec<Digest> =
+                    held.bytes().map(|byte| if byte == b'@' { b"no".to_vec() } else { vec![byte] }).collect();
                 let (best, wrong) = most_complete(&replicas, &behind, &held);
                 if wrong.contains(&PeerId::SELF) { KeySource::Copy(best) } else { KeySource::Keep }
             }

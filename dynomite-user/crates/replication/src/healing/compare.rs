@@ -3,22 +3,22 @@
 
 use dynomite_protocol::Database;
 
-/// Returns for each key `<digest>@<time>`: the digest is empty without the key, the time is 0 if none is recorded.
+/// Returns for each key a digest, whose form the script describes.
 pub const SCRIPT: &str = concat!("local more = {}\n", include_str!("digest.lua"));
 const SCRIPT_WITH_LOG: &str = concat!(include_str!("digest_more.lua"), include_str!("digest.lua"));
 /// Of longer collections, and of strings that are 64 times as long, only the length and the ends are compared.
 const LENGTH_MAX: &str = "5000";
 
-/// Keys of the nodes themselves, which are not the same on all replicas.
-const OWN_KEYS: [&[u8]; 4] = [b"dyn_o_mite:", b"._add-set", b"._rem-set", b"._run-set"];
+/// The prefix of the nodes' own keys, which are not the same on all replicas.
+const OWN_KEYS: &[u8] = b"dyn_o_mite:";
 
 pub fn is_compared(name: &[u8]) -> bool {
-    !OWN_KEYS.iter().any(|prefix| Database::of_name(name).1.starts_with(prefix))
+    !Database::of_name(name).1.starts_with(OWN_KEYS)
 }
 
 /// Returns true if there is no such key.
 pub fn is_missing(digest: &[u8]) -> bool {
-    digest.starts_with(b"@")
+    digest == b"no"
 }
 
 /// Returns true if equal digests do not prove equal content.
@@ -33,11 +33,10 @@ pub fn expires(digest: &[u8]) -> bool {
 
 /// Returns the words of the command whose reply has a digest for each key, or for the first ones if they are large.
 /// To a node with the log, EVAL from another node is a plain write.
-pub fn command<'a>(keys: &[&'a [u8]], count: &'a str, has_times: bool, has_log: bool) -> Vec<&'a [u8]> {
-    let times: &[u8] = if has_times { b"1" } else { b"0" };
+pub fn command<'a>(keys: &[&'a [u8]], count: &'a str, has_log: bool) -> Vec<&'a [u8]> {
     let (name, script) = if has_log { ("EVAL_RO", SCRIPT_WITH_LOG) } else { ("EVAL", SCRIPT) };
     let head = [name, script, count].map(str::as_bytes);
-    head.into_iter().chain(keys.iter().copied()).chain([LENGTH_MAX.as_bytes(), times]).collect()
+    head.into_iter().chain(keys.iter().copied()).chain([LENGTH_MAX.as_bytes()]).collect()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +44,7 @@ pub enum KeyComparison {
     Equal,
     /// These replicas, by their numbers, must get the state of the others.
     Behind(Vec<usize>),
-    /// No state is newer, and none is that of most replicas.
+    /// No state is that of most replicas.
     Undecided,
 }
 
@@ -53,17 +52,14 @@ pub enum KeyComparison {
 struct KeyState {
     datacenter: usize,
     digest: Vec<u8>,
-    time: u64,
 }
 
 /// `held_at`: the datacenter of each replica, and what it holds in the form of the script; `None`: it could not be asked. `right`: this replica
 /// is right, whatever the others hold.
 pub fn compare<D: PartialEq>(held_at: &[(D, Option<&[u8]>)], right: Option<usize>) -> KeyComparison {
     let parse = |(datacenter, held): &(D, Option<&[u8]>)| -> Option<KeyState> {
-        let (digest, time) = (*held)?.split_at(memchr::memrchr(b'@', (*held)?)?);
-        let time = std::str::from_utf8(&time[1..]).ok()?.parse().ok()?;
         let datacenter = held_at.iter().position(|(other, _)| other == datacenter)?;
-        Some(KeyState { datacenter, digest: digest.to_vec(), time })
+        Some(KeyState { datacenter, digest: (*held)?.to_vec() })
     };
     let all: Vec<Option<KeyState>> = held_at.iter().map(parse).collect();
     let known = || all.iter().flatten();
@@ -73,7 +69,7 @@ pub fn compare<D: PartialEq>(held_at: &[(D, Option<&[u8]>)], right: Option<usize
     }
     let right = match right {
         Some(right) => all[right].as_ref().map(|held| &held.digest),
-        None => newest(&all).or_else(|| most(&all)),
+        None => most(&all),
     };
     let Some(right) = right else { return KeyComparison::Undecided };
     let is_behind = |held: &Option<KeyState>| held.as_ref().is_some_and(|held| held.digest != *right);
@@ -91,19 +87,6 @@ pub(crate) fn has_source<D>(
     (0..held_at.len()).any(|number| is_right(number) && !has_hint(number))
 }
 
-/// Returns true if two digests are of different content. The times of writes do not matter.
-pub fn differ(one: &[u8], other: &[u8]) -> bool {
-    one.split(|byte| *byte == b'@').next() != other.split(|byte| *byte == b'@').next()
-}
-
-/// Returns the state that was written last, if that is known.
-fn newest(all: &[Option<KeyState>]) -> Option<&Vec<u8>> {
-    let time = all.iter().flatten().map(|held| held.time).max().filter(|time| *time > 0)?;
-    let mut newest = all.iter().flatten().filter(|held| held.time == time).map(|held| &held.digest);
-    let first = newest.next()?;
-    newest.all(|other| other == first).then_some(first)
-}
-
 /// Returns the state that most replicas have, unless most of another datacenter have something else: a quorum may have acknowledged that.
 /// That a key is missing is never right: a datastore that has lost its data must not make the others delete theirs.
 fn most(all: &[Option<KeyState>]) -> Option<&Vec<u8>> {
@@ -111,11 +94,11 @@ fn most(all: &[Option<KeyState>]) -> Option<&Vec<u8>> {
         all.iter().flatten().filter(|held| some(held) && held.digest == *digest).count() * 2 > count
     };
     let known = || all.iter().flatten();
-    let right = known().find(|held| !held.digest.is_empty() && has_most(&held.digest, &|_| true, all.len()))?;
+    let right = known().find(|held| !is_missing(&held.digest) && has_most(&held.digest, &|_| true, all.len()))?;
     let is_other = |held: &KeyState| {
         let here = |other: &KeyState| other.datacenter == held.datacenter;
         let count = known().filter(|other| here(other)).count();
-        held.digest != right.digest && !held.digest.is_empty() && has_most(&held.digest, &here, count)
+        held.digest != right.digest && !is_missing(&held.digest) && has_most(&held.digest, &here, count)
     };
     (!known().any(is_other)).then_some(&right.digest)
 }
@@ -145,7 +128,7 @@ mod tests {
 
     #[test]
     fn a_replica_that_was_not_asked_is_no_source() {
-        let held = [Some("a@0"), Some("a@0"), Some("a@0"), Some("b@0"), None].map(|held| (0, held.map(str::as_bytes)));
+        let held = [Some("a"), Some("a"), Some("a"), Some("b"), None].map(|held| (0, held.map(str::as_bytes)));
         assert_eq!(compare(&held, None), KeyComparison::Behind(vec![3]));
         for (hinted, expected) in [(&[0, 1][..], true), (&[0, 1, 2], false)] {
             assert_eq!(has_source(&held, &[3], |number| hinted.contains(&number)), expected, "{hinted:?}");
@@ -158,27 +141,24 @@ mod tests {
     }
 
     #[test]
-    fn most_replicas_are_right_unless_times_say_more() {
-        check("a@0 a@0 a@0", KeyComparison::Equal);
-        check("a@0 - a@0", KeyComparison::Equal);
-        check("a@0 b@0 a@0", KeyComparison::Behind(vec![1]));
-        check("@0 b@0 b@0", KeyComparison::Behind(vec![0]));
-        check("a@0 @0 @0", KeyComparison::Undecided);
-        check("a@0 b@0", KeyComparison::Undecided);
-        check("a@0 b@0 c@0", KeyComparison::Undecided);
+    fn most_replicas_are_right() {
+        check("a a a", KeyComparison::Equal);
+        check("a - a", KeyComparison::Equal);
+        check("a b a", KeyComparison::Behind(vec![1]));
+        check("no b b", KeyComparison::Behind(vec![0]));
+        check("a no no", KeyComparison::Undecided);
+        check("a b", KeyComparison::Undecided);
+        check("a b c", KeyComparison::Undecided);
         // The replica that cannot be asked may agree with either.
-        check("a@0 b@0 - a@0", KeyComparison::Undecided);
-        check("a@0 b@0 - a@0 a@0", KeyComparison::Behind(vec![1]));
-        check("a@5 b@7", KeyComparison::Behind(vec![0]));
-        check("a@5 @7 a@5", KeyComparison::Behind(vec![0, 2]));
-        check("a@7 b@7 a@5", KeyComparison::Behind(vec![1]));
+        check("a b - a", KeyComparison::Undecided);
+        check("a b - a a", KeyComparison::Behind(vec![1]));
         check("- -", KeyComparison::Equal);
         // A quorum may have acknowledged what is only in one datacenter.
-        check("a@0 a@0 a@0 | b@0 b@0 b@0 | b@0 b@0 b@0", KeyComparison::Undecided);
-        check("a@0 a@0 b@0 | a@0 a@0 a@0", KeyComparison::Behind(vec![2]));
-        check("a@0 a@0 a@0 | @0", KeyComparison::Behind(vec![3]));
+        check("a a a | b b b | b b b", KeyComparison::Undecided);
+        check("a a b | a a a", KeyComparison::Behind(vec![2]));
+        check("a a a | no", KeyComparison::Behind(vec![3]));
         // An operator decides.
-        check("a@0 !b@0", KeyComparison::Behind(vec![0]));
-        check("a@7 !@0 a@7", KeyComparison::Behind(vec![0, 2]));
+        check("a !b", KeyComparison::Behind(vec![0]));
+        check("a !no a", KeyComparison::Behind(vec![0, 2]));
     }
 }

@@ -225,17 +225,15 @@ impl BatchContext for Batch<'_> {
             let is_copied = self.topology.node(source).is_some_and(|node| self.environment.copy_by_log(node, keys));
             return is_copied.then_some(()).ok_or_else(|| "the log has not copied the keys".to_owned().into());
         }
-        let has_times = self.environment.settings().has_times;
         let started = self.environment.now();
         let round_trip = self.rounds.iter().min().map_or(0, Duration::as_micros);
         let size_max = CHUNK_MIN.max((round_trip / KEY_MICROS) as usize);
         let (mut rest, mut size) = (keys, CHUNK);
         while let Some(chunk @ [_, ..]) = rest.split_off(..size.min(size_max).min(rest.len())) {
-            let entries =
-                read(self.conversation(source)?, chunk, has_times, UPTIME_MIN).map_err(|error| match error.kind() {
-                    io::ErrorKind::ResourceBusy => CatchUpError::Busy,
-                    _ => format!("a replica: {error}").into(),
-                })?;
+            let entries = read(self.conversation(source)?, chunk, UPTIME_MIN).map_err(|error| match error.kind() {
+                io::ErrorKind::ResourceBusy => CatchUpError::Busy,
+                _ => format!("a replica: {error}").into(),
+            })?;
             let bytes: usize = entries.iter().flat_map(|entry| &entry.dump).map(Vec::len).sum();
             size = (CHUNK_BYTES / (1 + bytes / chunk.len())).max(CHUNK);
             // No member's pause ends before this. Afterwards the copy could replace a newer write until the key is copied again.
@@ -260,7 +258,7 @@ impl BatchContext for Batch<'_> {
     }
 }
 
-/// A key with what it holds. The times are those of read repair.
+/// A key with what it holds.
 pub struct KeyDump {
     database: Database,
     key: Vec<u8>,
@@ -268,8 +266,6 @@ pub struct KeyDump {
     dump: Option<Vec<u8>>,
     /// In milliseconds; 0: for ever.
     time_to_live: Vec<u8>,
-    /// For each of the sorted sets, the score of the key.
-    times: Vec<Option<Vec<u8>>>,
 }
 
 impl KeyDump {
@@ -279,17 +275,11 @@ impl KeyDump {
     }
 }
 
-/// The sorted sets of read repair that have the time of a key.
-const TIMES: [&[u8]; 3] = [b"._add-set", b"._rem-set", b"._run-set"];
-/// With the key's name behind it, they have the times of its fields.
-const FIELD_TIMES: [&[u8]; 2] = [b"._add-set_", b"._rem-set_"];
-
 /// `uptime_min`: a datastore that was started fewer seconds ago is not read.
-pub fn read(source: &mut Conversation, names: &[&Key], has_times: bool, uptime_min: u64) -> io::Result<Vec<KeyDump>> {
+pub fn read(source: &mut Conversation, names: &[&Key], uptime_min: u64) -> io::Result<Vec<KeyDump>> {
     let mut entries = Vec::new();
     for (database, keys) in Database::runs(&names.iter().map(|name| &name[..]).collect::<Vec<_>>()) {
-        entries
-            .extend(source.within(database, |source| read_selected(source, (database, &keys), has_times, uptime_min))?);
+        entries.extend(source.within(database, |source| read_selected(source, (database, &keys), uptime_min))?);
     }
     Ok(entries)
 }
@@ -297,34 +287,25 @@ pub fn read(source: &mut Conversation, names: &[&Key], has_times: bool, uptime_m
 fn read_selected(
     source: &mut Conversation,
     (database, keys): (Database, &[&[u8]]),
-    has_times: bool,
     uptime_min: u64,
 ) -> io::Result<Vec<KeyDump>> {
-    let (sets, prefixes) = if has_times { (&TIMES[..], &FIELD_TIMES[..]) } else { Default::default() };
-    let mut with_fields = Vec::with_capacity(keys.len());
     for key in keys {
-        with_fields.push(key.to_vec());
-        with_fields.extend(prefixes.iter().map(|prefix| [*prefix, key].concat()));
-    }
-    for key in &with_fields {
         source.queue(&[b"DUMP", key]);
         source.queue(&[b"PTTL", key]);
-        sets.iter().for_each(|set| source.queue(&[b"ZSCORE", set, key]));
     }
     source.queue(&[b"INFO", b"server"]);
     let mut replies = source.ask_queued(string)?.into_iter();
     if uptime_in(&String::from_utf8_lossy(&replies.next_back().flatten().unwrap_or_default())) < uptime_min {
         return Err(io::Error::new(io::ErrorKind::ResourceBusy, "its datastore has just been started"));
     }
-    let entries = with_fields.into_iter().map(|key| {
+    let entries = keys.iter().map(|key| {
         let (dump, millis) = (replies.next().flatten(), replies.next().flatten());
-        let (time_to_live, times) = (time_to_live(millis.as_deref()), replies.by_ref().take(sets.len()).collect());
+        let time_to_live = time_to_live(millis.as_deref());
         KeyDump {
             database,
-            key,
+            key: key.to_vec(),
             dump: time_to_live.and(dump),
             time_to_live: time_to_live.unwrap_or_default().to_vec(),
-            times,
         }
     });
     Ok(entries.collect())
@@ -347,20 +328,16 @@ pub fn write(to: &mut Conversation, entries: &[KeyDump], is_c: bool) -> io::Resu
 
 fn write_selected(to: &mut Conversation, entries: &[KeyDump], is_c: bool) -> io::Result<()> {
     let format = learned::format();
-    for KeyDump { key, dump, time_to_live, times, .. } in entries {
+    for KeyDump { key, dump, time_to_live, .. } in entries {
         if is_c {
             to.queue(&[b"DEL", key]);
         }
         match dump {
-            None if is_c => continue,
+            None if is_c => {}
             Some(dump) if is_c => to.queue(&[b"RESTORE", key, time_to_live, dump]),
             Some(dump) => dump::replace(key, dump, &[time_to_live], format, |words| to.queue(words)),
             None => to.queue(&[b"UNLINK", key]),
         }
-        TIMES.iter().zip(times).for_each(|(set, time)| match time {
-            Some(time) => to.queue(&[b"ZADD", set, time, key]),
-            None => to.queue(&[b"ZREM", set, key]),
-        });
     }
     to.ask_queued(|frame| string(frame).map(drop)).map(drop)
 }

@@ -1,5 +1,9 @@
--- Returns for each key a digest of what it holds, and the times that read repair has recorded. A digest does not depend on the
--- encoding, the datastore's version or its locale.
+-- Returns for each key a digest of what it holds. A digest does not depend on the encoding, the datastore's version or its
+-- locale. It has three parts:
+-- 1. '~' if only a part of the content was read, so equal digests are no proof of equal content.
+-- 2. 'e' if the key has a time to live, or otherwise 'k'.
+-- 3. 20 hex digits of the SHA-1 of its type and content.
+-- The digest of a missing key is 'no'.
 -- ARGV[1]: of collections with more elements, and of strings that are 64 times as long, only the length and the ends are compared.
 -- The datastore serves no client meanwhile, so the script ends after about as many elements: the reply may be for the first keys only.
 -- Each call names a read by a literal. Otherwise the nodes of all releases would take the script for a write.
@@ -98,19 +102,13 @@ end
 local out = {}
 for n, key in ipairs(KEYS) do
   local kind = redis.call('TYPE', key).ok
-  local digest = ''
+  local digest = 'no'
   if kind ~= 'none' then
     local expires = redis.call('PTTL', key) >= 0 and 'e' or 'k'
     local content, is_partial = of(key, kind)
     digest = (is_partial and '~' or '') .. expires .. string.sub(redis.sha1hex(kind .. content), 1, 20)
   end
-  local time = 0
-  if ARGV[2] == '1' then
-    for _, set in ipairs({'._add-set', '._rem-set'}) do
-      time = math.max(time, tonumber(redis.call('ZSCORE', set, key) or 0))
-    end
-  end
-  out[n] = digest .. '@' .. string.format('%.0f', time)
+  out[n] = digest
   if work >= max then break end
 end
 return out

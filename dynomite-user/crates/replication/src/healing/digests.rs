@@ -24,7 +24,7 @@ pub(crate) fn request_digests(
 
 fn send_digest_script(node: &mut Conversation, keys: &[&[u8]], environment: &dyn Environment) -> io::Result<()> {
     let (count, has_log) = (keys.len().to_string(), environment.shared().mode.phase() != Phase::Plain);
-    node.send(&command(keys, &count, environment.settings().has_times, has_log))
+    node.send(&command(keys, &count, has_log))
 }
 
 /// Returns the digests of all keys after `request_digests`. The rest is requested in parts, if the keys are large or in other databases.

@@ -13,7 +13,7 @@ use dynomite_ring::{Node, PeerId, Place, Rack, Token, Topology};
 use dynomite_state::Missed;
 
 use super::catch_up::{BatchContext as _, Digest};
-use super::compare::{KeyComparison, compare, differ, has_source, is_compared, is_missing, shown};
+use super::compare::{KeyComparison, compare, has_source, is_compared, is_missing, shown};
 use super::digests::{receive_digests, request_digests};
 use super::session::HealingSession;
 use crate::conversation::Conversation;
@@ -233,7 +233,7 @@ impl HealingSession<'_> {
     /// Returns the keys of which two replicas have different content.
     fn differing(&mut self, pair: (PeerId, PeerId), keys: Vec<Key>) -> Result<Vec<Key>, String> {
         let digests = self.digests(pair.0, &keys)?.into_iter().zip(self.digests(pair.1, &keys)?);
-        let differing = keys.into_iter().zip(digests).filter(|(_, (own, other))| differ(own, other));
+        let differing = keys.into_iter().zip(digests).filter(|(_, (own, other))| own != other);
         Ok(differing.map(|(key, _)| key).collect())
     }
 

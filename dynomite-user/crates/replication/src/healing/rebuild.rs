@@ -13,7 +13,7 @@ use dynomite_ring::{PeerId, Place, Topology};
 use dynomite_state::{JobKind, Missed, MissingData, UnknownCause};
 
 use super::absence::has_c;
-use super::compare::{differ, expires, is_compared, is_partial, shown};
+use super::compare::{expires, is_compared, is_partial, shown};
 use super::copy::string;
 use super::pass::{Pass, in_order, named, other_racks};
 use super::restarts::{RECENT_SECONDS, run_id, uptime};
@@ -207,7 +207,7 @@ impl HealingSession<'_> {
         let (own, theirs) = (self.digests(PeerId::SELF, &keys)?, self.digests(source, &keys)?);
         let (mut differing, mut partial, mut expiring) = (Vec::new(), Vec::new(), Vec::new());
         for (key, (own, theirs)) in keys.into_iter().zip(own.iter().zip(&theirs)) {
-            if differ(own, theirs) {
+            if own != theirs {
                 differing.push(key);
             } else if !trusts_digests && is_partial(own) {
                 partial.push(key);

@@ -176,10 +176,9 @@ impl KeyCopy {
         for (owners, key) in keys.into_iter().filter_map(|key| Some((self.owners(driver, &key)?, key))) {
             by_owners.entry(owners).or_default().push(key);
         }
-        let has_times = driver.jobs.cluster.settings().has_times;
         for ((source, target), keys) in &by_owners {
             for chunk in keys.chunks(CHUNK) {
-                let entries = driver.at(*source, |node| read(node, &Vec::from_iter(chunk), has_times, 0))?;
+                let entries = driver.at(*source, |node| read(node, &Vec::from_iter(chunk), 0))?;
                 self.streams.extend(entries.iter().filter_map(|entry| entry.stream()));
                 self.databases.extend(chunk.iter().map(|name| Database::of_name(name).0));
                 check(driver, *target)?;

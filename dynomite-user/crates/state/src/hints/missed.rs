@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use dynomite_base::MissedWrite;
 use dynomite_protocol::Protocol;
-use dynomite_protocol::resp::repair::holds_times;
 use dynomite_ring::{PeerId, Place, Topology};
 
 use crate::hints::written::{Written, written};
@@ -33,9 +32,7 @@ impl MissedWrites {
     fn add_keys(&mut self, peer: PeerId, frame: &[u8], protocol: Protocol, missed: impl Fn(Box<[u8]>) -> Missed) {
         match written(frame, protocol) {
             Written::Keys(keys) => {
-                // The times of a key are copied with that key.
-                let keys = keys.iter().filter(|key| !holds_times(key));
-                self.0.extend(keys.map(|key| (peer, missed(Box::from(&**key)))));
+                self.0.extend(keys.iter().map(|key| (peer, missed(Box::from(&**key)))));
             }
             Written::Everything => self.0.push((peer, Missed::Unknown(UnknownCause::MissedWrites))),
             Written::Nothing => {}

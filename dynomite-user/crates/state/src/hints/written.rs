@@ -55,14 +55,6 @@ mod tests {
     }
 
     #[test]
-    fn the_times_of_read_repair_get_no_hints() {
-        let frame = "*6|$7|evalsha|$1|0|$1|3|$1|k|$9|._add-set|$11|._rem-set_k|".replace('|', "\r\n");
-        let mut missed = crate::hints::missed::MissedWrites::default();
-        missed.add_in_doubt(dynomite_ring::PeerId::SELF, frame.as_bytes(), Protocol::Resp);
-        assert_eq!(missed.take(&dynomite_ring::topology::sketch("a/r:1")).len(), 1);
-    }
-
-    #[test]
     fn keys_are_those_of_the_command_table() {
         let resp = |words: &str, expected| {
             let words: Vec<&str> = words.split(' ').collect();

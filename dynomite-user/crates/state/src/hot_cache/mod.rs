@@ -3,7 +3,7 @@
 //! of: sockets, owners of keys, clients.
 //!
 //! **The promise.** Once a write through this node is answered, no client gets an older value of its key from this node. It does not matter
-//! who wrote: a client, another node, read repair, healing. A change that passes the node by is seen as soon as the datastore reports it
+//! who wrote: a client, another node, healing. A change that passes the node by is seen as soon as the datastore reports it
 //! (`CLIENT TRACKING`), at the latest after `lease`. A key that has expired is not answered. While the datastore reports nothing, nothing
 //! is answered from memory.
 //!

@@ -1,6 +1,7 @@
 //! The plans that `init` makes of its arguments.
 
 use super::*;
+use crate::config;
 
 fn planned(racks: &str) -> anyhow::Result<Plan> {
     let mut plan = Plan { name: "c".into(), tls: true, password: true, ..Plan::default() };

@@ -70,8 +70,6 @@ const CORE: &[Metric] = metrics! {
 const OF_CLUSTERS: &[Metric] = metrics! {
     "quorum_requests_total" "requests to several replicas", "result":
         "agreed" quorum_agreed, "differed" quorum_mismatches, "failed" quorum_lost;
-    "read_repairs_total" "repairs after reads", "result":
-        "done" read_repairs, "failed" read_repairs_failed;
     "inbound_peer_connections" "connections from peers", "": "" dnode_client_connections;
     "replicas_avoided" "slow replicas asked last, summed over workers", "": "" replicas_avoided;
     "writes_parked" "writes that wait for the state of this node", "": "" writes_parked;
@@ -111,7 +109,7 @@ const EVENTS: &[Metric] = metrics! {
         "closed" dnode_client_eof, "error" dnode_client_err;
     "inbound_peer_errors_total" "requests of peers answered with an error", "": "" peer_forward_error;
     "replication_events_total" "actions that keep replicas consistent", "event":
-        "read_repeated" reads_repeated, "read_widened" quorum_reads_widened, "write_repeated" write_retries,
+        "read_repeated" reads_repeated, "read_widened" quorum_reads_widened,
         "replay_repeated" replays_repeated, "late_reply" stragglers, "relative_expiry" relative_expiries,
         "link_reset" links_reset,
         "link_superseded" links_superseded;

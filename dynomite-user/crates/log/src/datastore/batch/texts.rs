@@ -4,7 +4,7 @@
 
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::encode;
-use dynomite_protocol::resp::repair::{Sha, sha};
+use dynomite_protocol::resp::script_digest::{Sha, sha};
 
 /// Joins texts as `concat!` does, and removes the indentation and the lines of comments.
 macro_rules! lean {

@@ -11,7 +11,7 @@ mod texts;
 use std::collections::HashSet;
 
 use dynomite_protocol::resp::encode;
-use dynomite_protocol::resp::repair::Sha;
+use dynomite_protocol::resp::script_digest::Sha;
 
 use self::texts::Texts;
 use crate::model::effect::{Value, removals};

@@ -3,7 +3,7 @@
 //! The stamps suffice unless a rule repeats later updates. Those come from the files, or else the result names its `Need`.
 
 use dynomite_protocol::Database;
-use dynomite_protocol::resp::repair::sha;
+use dynomite_protocol::resp::script_digest::sha;
 
 use super::{Reduced, Written};
 use crate::base::encoding::write_value;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
-use dynomite_protocol::resp::repair::Sha;
+use dynomite_protocol::resp::script_digest::Sha;
 use dynomite_protocol::{Database, Databases};
 
 use super::readings::Reading;

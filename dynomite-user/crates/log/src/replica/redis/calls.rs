@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::element_cursor::{ElementCursor, ReplicaTag, WANDERING};
-use dynomite_protocol::resp::repair::Sha;
+use dynomite_protocol::resp::script_digest::Sha;
 use dynomite_protocol::resp::{encode, transaction, trimming};
 use dynomite_protocol::{Command, Database, Flags, Keys, Kind as Access, Protocol, Request, Routing, Stateful};
 use smallvec::SmallVec;

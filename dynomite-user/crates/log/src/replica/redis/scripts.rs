@@ -8,7 +8,7 @@
 //! | uses of the same script of the datastore | has written nothing after that error, and is executed again |
 //! | any others | has SCRIPT LOAD before it in the same transaction |
 
-use dynomite_protocol::resp::repair::Sha;
+use dynomite_protocol::resp::script_digest::Sha;
 use dynomite_protocol::resp::{encode, transaction};
 use dynomite_protocol::{Kind, Request, ScriptUse};
 

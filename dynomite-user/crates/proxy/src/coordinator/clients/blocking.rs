@@ -13,7 +13,6 @@
 
 use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::acl::Users;
-use dynomite_protocol::resp::repair::Rewrite;
 use dynomite_protocol::resp::session::{Mute, Session};
 use dynomite_protocol::resp::state::{EXEC, MULTI};
 use dynomite_protocol::resp::{give_back, transaction};
@@ -120,10 +119,9 @@ impl Coordinator {
             true => Plan::of(Target::vote(PeerId::SELF, 0)),
             false => self.plan(&request, request.key.map(|key| self.token(key)), level, Origin::Client, effects),
         };
-        let repair = self.prepare_repair(Rewrite::of, &request, &plan, level, effects);
         let context =
             RequestContext { reply_to: ReplyTo::Unasked(database), ..self.fragment_context(None, 0, client, level) };
-        self.dispatch(&request, plan, repair, context, now, effects);
+        self.dispatch(&request, plan, context, now, effects);
     }
 
     /// Returns true if this node's datastore is all that the client's requests need.
@@ -281,7 +279,7 @@ impl Coordinator {
             let frame = transaction::pack(&frames, 3).unwrap_or_default();
             let context = self.fragment_context(Some(parent), 0, client, ConsistencyLevel::DcOne);
             if let Some(request) = request_of(&frame) {
-                self.dispatch(&request, Plan::of(Target::vote(replica, 0)), None, context, now, effects);
+                self.dispatch(&request, Plan::of(Target::vote(replica, 0)), context, now, effects);
             }
             return;
         }

@@ -12,7 +12,7 @@ use dynomite_base::{Moment, Stat};
 use dynomite_common::token::{SLOTS, slot_of};
 use dynomite_protocol::resp::encode::{self, Version};
 use dynomite_protocol::resp::errors;
-use dynomite_protocol::resp::repair::sha;
+use dynomite_protocol::resp::script_digest::sha;
 use dynomite_protocol::{Kind, Request, Routing};
 use dynomite_ring::slots::ranges;
 use dynomite_ring::{HashKind, Node, PeerId, SlotRange};

@@ -164,7 +164,7 @@ impl Coordinator {
         let ticket = self.flight.open(entry, NO_DEADLINE, now, &mut self.clients);
         if plan.targets.len() < 2 && transaction::messages(&frame).is_empty() {
             let context = self.fragment_context(Some(ticket), 0, client, level);
-            return self.dispatch(&request, plan, None, context, now, effects);
+            return self.dispatch(&request, plan, context, now, effects);
         }
         let token = request.key.map_or(Token(0), |key| self.token(key));
         let candidates = self.begin_led(client, &request, &plan, token, effects);

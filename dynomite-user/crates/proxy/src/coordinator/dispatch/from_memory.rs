@@ -135,7 +135,6 @@ impl Coordinator {
             && self.flight.local_datastore.serves(Kind::Read)
             && self.control.datastore.is_readable()
             && !self.flight.local_datastore.is_parking()
-            && !self.control.switches.repairs_reads()
     }
 
     fn answer_from_memory(

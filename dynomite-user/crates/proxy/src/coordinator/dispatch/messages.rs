@@ -38,7 +38,7 @@ impl Coordinator {
         let Some(first) = plan.targets.first_mut() else { return };
         first.role = TargetRole::Vote;
         let context = self.fragment_context(None, 0, client, ConsistencyLevel::DcOne);
-        self.dispatch(&request, plan, None, context, now, effects);
+        self.dispatch(&request, plan, context, now, effects);
     }
 }
 

@@ -14,7 +14,6 @@ pub(crate) mod single;
 
 use dynomite_base::Moment;
 use dynomite_protocol::memcache::replay::are_alike;
-use dynomite_protocol::resp::repair::Rewrite;
 use dynomite_protocol::resp::results;
 use dynomite_protocol::resp::transaction;
 use dynomite_protocol::{Expect, Flags, Kind, Protocol, Replay, Request, ScriptUse, Ttl};
@@ -26,7 +25,6 @@ use crate::coordinator::dispatch::single::with_frame;
 use crate::coordinator::effects::{ClientId, Effects};
 use crate::coordinator::plain::leader::Executed;
 use crate::coordinator::plain::per_element;
-use crate::coordinator::plain::repair::{self, Repair, RepairEvent};
 use crate::coordinator::plan::route::{self, Origin, RouteQuery, Target};
 use crate::coordinator::plan::scripts;
 use crate::coordinator::plan::suspects::Standing;
@@ -98,11 +96,7 @@ impl Coordinator {
                 return self.on_digest(client, request, origin, now, effects);
             }
         }
-        let repair = match origin {
-            Origin::Client => self.prepare_repair(Rewrite::of, request, &plan, level, effects),
-            Origin::Execute | Origin::Forward => None,
-        };
-        if let Err(why) = self.adapt_rewritten(request, repair.as_deref(), &mut plan, client.0, effects) {
+        if let Err(why) = self.adapt(request, &mut plan, client.0, effects) {
             match origin {
                 Origin::Client => _ = self.refuse(client, request, &why, effects),
                 Origin::Execute | Origin::Forward => self.refuse_peer(client, &why, effects),
@@ -133,7 +127,7 @@ impl Coordinator {
         let transform = transform_of(request, &state.session);
         let context =
             RequestContext { reply_to: ReplyTo::Client(position), transform, lane: client.0, level, executed: None };
-        self.dispatch(request, plan, repair, context, now, effects);
+        self.dispatch(request, plan, context, now, effects);
     }
 
     pub(crate) fn has_c_target(&self, client: ClientId, plan: &route::Plan, effects: &impl Effects) -> bool {
@@ -176,26 +170,24 @@ impl Coordinator {
         if is_stale {
             plan.defer_stale_datastore(&|peer| self.answers(peer, Kind::Read, Standing::Stalled, effects));
         }
-        // Read repair needs the replies of all replicas.
-        if command.kind == Kind::Read && !self.control.switches.repairs_reads() {
+        if command.kind == Kind::Read {
             plan.defer_standbys(&|peer| self.answers(peer, command.kind, Standing::Prompt, effects));
         }
         plan
     }
 
-    /// Opens a ticket and sends the request to the targets of the plan, in the form of `repair` if there is one.
+    /// Opens a ticket and sends the request to the targets of the plan.
     pub(crate) fn dispatch(
         &mut self,
         request: &Request<'_>,
         plan: route::Plan,
-        mut repair: Option<Box<Repair>>,
         context: RequestContext<'_>,
         now: Moment,
         effects: &mut impl Effects,
     ) {
         let kind = request.command.kind;
         let RequestContext { reply_to, transform, .. } = context;
-        if let ([target], None) = (&plan.targets[..], &repair)
+        if let [target] = &plan.targets[..]
             && !(request.command.writes_by(ScriptUse::Text) && self.is_c(target.peer, context.lane, effects))
         {
             return self.ask_one(request, *target, context, self.expect_of(request, context.lane), now, effects);
@@ -207,39 +199,49 @@ impl Coordinator {
             }
             expect => expect,
         };
-        let note = repair.take_if(|repair| repair.rewrite.follows()).map(|repair| (repair, plan.clone()));
-        let comparison = match &repair {
+        let comparison = match context.executed {
             _ if request.command.is_transaction() => Comparison::Alike(transaction::have_executed),
-            _ if context.executed.is_some() && request.protocol == Protocol::Memcache => Comparison::Alike(are_alike),
-            _ if context.executed.is_some() => Comparison::Counts,
-            Some(repair) if repair.rewrite.is_read() => Comparison::ByTime(repair::newest),
-            Some(repair) if repair.rewrite.counts() => Comparison::Counts,
-            _ => per_element::comparison_of(request.command),
+            Some(_) if request.protocol == Protocol::Memcache => Comparison::Alike(are_alike),
+            Some(_) => Comparison::Counts,
+            None => per_element::comparison_of(request.command),
         };
-        let frame = match &repair {
-            Some(_) => Vec::new(),
-            None => with_frame(&mut self.scratch, request, |frame| self.buffers.copy_of(frame)),
-        };
-        // The records of read repair are the same on all replicas, and writing them twice is harmless.
-        let executed = context.executed.filter(|_| repair.is_none()).and_then(|executed| executed.begun_in(&plan));
+        let frame = with_frame(&mut self.scratch, request, |frame| self.buffers.copy_of(frame));
+        let executed = context.executed.and_then(|executed| executed.begun_in(&plan));
         let is_replayed = context.executed.is_some();
-        let may_differ = !is_replayed && repair.as_ref().is_none_or(|repair| !repair.rewrite.may_be_late());
-        let leaders = if may_differ { self.leaders_of(request, &plan, effects) } else { Leaders::default() };
+        let leaders = if is_replayed { Leaders::default() } else { self.leaders_of(request, &plan, effects) };
         let mut gather = Gather::new(plan, comparison, self.buffers.empty()).with_leaders(leaders);
-        // Without times, a write is reported as failed only when every replica that was asked has answered or failed.
-        if kind == Kind::Write && repair.is_none() {
+        // A write is reported as failed only when every replica that was asked has answered or failed.
+        if kind == Kind::Write {
             gather = gather.waiting_for_all();
         }
         let mut fan = FanOut::new(gather, frame, expect, context.lane, context.level, executed);
-        (fan.is_quick, fan.repair) = (request.command.fast, repair);
+        fan.is_quick = request.command.fast;
         self.run(now, effects, |flight, cx| {
-            let step = flight.open_fan(fan, Delivery { reply_to, transform, started: now }, kind, cx);
-            match note {
-                None => step,
-                Some((repair, plan)) => {
-                    step.or(flight.observe(RepairEvent::SentUnchanged { repair, plan: &plan, lane: context.lane }, cx))
-                }
-            }
+            flight.open_fan(fan, Delivery { reply_to, transform, started: now }, kind, cx)
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dynomite_ring::NodeState;
+
+    use super::*;
+    use crate::coordinator::plan::route::{Need, RouteSettings};
+    use crate::coordinator::testing::{ask, coordinator};
+
+    /// One of the datacenter's two racks is catching up, so a quorum read asks one replica, as a read at `dc_one` does.
+    #[test]
+    fn a_quorum_read_stays_in_its_datacenter() {
+        let settings = RouteSettings { remote_reads: true, ..RouteSettings::default() };
+        let mut node = coordinator("a/r1:0 a/r2:0 b/r1:0", settings);
+        node.control.node.set_state(NodeState::Resuming);
+        for (level, goes_far) in [(ConsistencyLevel::DcOne, true), (ConsistencyLevel::DcQuorum, false)] {
+            ask(&mut node, &[], "get foo", |node, request, recorder| {
+                let plan = node.plan(request, node.routing_token(request), level, Origin::Client, recorder);
+                let has_far = plan.targets.iter().any(|target| target.datacenter != 0);
+                assert_eq!((plan.need, has_far), (Need::One, goes_far), "{level}");
+            });
+        }
     }
 }

@@ -44,7 +44,7 @@ impl Coordinator {
         let plan = self.plan(&request, request.key.map(|key| self.token(key)), level, Origin::Client, effects);
         let context =
             RequestContext { reply_to: delivery.reply_to, transform: delivery.transform, lane, level, executed: None };
-        self.dispatch(&request, plan, None, context, now, effects);
+        self.dispatch(&request, plan, context, now, effects);
         client_mut(&mut self.clients, position.client)
             .into_iter()
             .for_each(|state| state.session.set_database(selected));

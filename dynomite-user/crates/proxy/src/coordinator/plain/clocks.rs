@@ -203,7 +203,7 @@ impl Coordinator {
             level: ConsistencyLevel::DcOne,
             executed: None,
         };
-        self.dispatch(&request, Plan::of(Target::vote(peer, datacenter)), None, context, now, effects);
+        self.dispatch(&request, Plan::of(Target::vote(peer, datacenter)), context, now, effects);
     }
 
     pub(crate) fn on_clock(&mut self, peer: PeerId, reply: Reply<'_>, asked_at: Moment, now: Moment) {

@@ -11,7 +11,6 @@ use dynomite_ring::PeerId;
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::effects::{Dialect, Effects, SendError};
-use crate::coordinator::plain::repair::Repair;
 use crate::coordinator::plan::route::{self, Need, Plan, TargetRole};
 
 /// The form of a frame for C nodes. Computed when the first C node is asked, because most clusters have none.
@@ -69,21 +68,6 @@ impl FrameForC {
 impl Coordinator {
     pub(crate) fn is_c(&self, peer: PeerId, lane: u32, effects: &impl Effects) -> bool {
         peer != PeerId::SELF && effects.dialect(peer, lane) == Dialect::CDynomite
-    }
-
-    /// The same for a request that may be sent as a script. A script is supported wherever its keys are.
-    pub(crate) fn adapt_rewritten(
-        &self,
-        request: &Request<'_>,
-        repair: Option<&Repair>,
-        plan: &mut Plan,
-        lane: u32,
-        effects: &impl Effects,
-    ) -> Result<(), String> {
-        if repair.is_some_and(|repair| !repair.rewrite.follows()) && request.keys().all(c_peer::fits) {
-            return Ok(());
-        }
-        self.adapt(request, plan, lane, effects)
     }
 
     /// Removes targets that cannot execute the request, if one reply is enough. Returns an error text if the request

@@ -17,7 +17,6 @@
 use dynomite_base::{MissedWrite, Moment};
 use dynomite_protocol::memcache::{Decoder, replay::is_left_to_next};
 use dynomite_protocol::resp::commands::find;
-use dynomite_protocol::resp::repair::Rewrite;
 use dynomite_protocol::resp::{replay, results, transaction};
 use dynomite_protocol::{Fault, Kind, Reply, Request, Routing, Stateful, Verb};
 use dynomite_ring::{ConsistencyLevel, PeerId, Token, snitch};
@@ -214,7 +213,7 @@ impl Coordinator {
         replay::first(&request, position, datacenters.len(), &mut frame);
         let context = self.fragment_context(Some(parent), FIRST as usize, client, ConsistencyLevel::DcOne);
         if let Some(request) = decoded(&frame, &mut decoder) {
-            self.dispatch(&request, Plan::of(target), None, context, now, effects);
+            self.dispatch(&request, Plan::of(target), context, now, effects);
         }
         self.buffers.keep(frame);
     }
@@ -332,8 +331,7 @@ impl Coordinator {
             let reply = Reply { frame: vote, is_error: false };
             return self.deliver(context.reply_to, context.transform, now, reply, now, effects);
         }
-        let repair = self.prepare_repair(Rewrite::of_replayed, &request, &plan, level, effects);
-        self.dispatch(&request, plan, repair, context, now, effects);
+        self.dispatch(&request, plan, context, now, effects);
     }
 
     /// Returns whose reply a client gets if the replicas execute a write together and answer differently.
@@ -439,17 +437,6 @@ mod tests {
         }
     }
 
-    /// The leader has removed the element, and there may be another one like it.
-    #[test]
-    fn with_read_repair_an_element_is_removed_once() {
-        let mut client = Dialogue::new(THREE, ConsistencyLevel::DcQuorum);
-        client.coordinator.control.switches.set_read_repairs(true);
-        assert_eq!(client.ask("lpop foo"), "2:lpop foo");
-        let replayed = client.answer(0, "$1\r\na");
-        assert!(replayed.starts_with("LREM foo 1 a | 1:LREM foo 1 a | ") && !replayed.contains("2:LREM"), "{replayed}");
-        assert!(replayed.contains("2:") && replayed.contains("STAMP"), "its time is recorded everywhere: {replayed}");
-    }
-
     #[test]
     fn at_dc_one_the_leaders_answer_is_enough() {
         let mut client = Dialogue::new("a/r1:2 a/r2:2 a/r3:2 b/x:0", ConsistencyLevel::DcOne);
@@ -543,19 +530,6 @@ mod tests {
         client.ask("set foo a nx");
         assert_eq!(client.try_ask("set foo b").0, Admission::RetryLater);
         assert_eq!(client.try_ask("set foo b nx").0, Admission::Accepted);
-    }
-
-    /// With read repair, the records must be the same on all replicas, including the leader.
-    #[test]
-    fn with_read_repair_the_leader_records_the_time_too() {
-        let mut client = Dialogue::new(THREE, ConsistencyLevel::DcQuorum);
-        client.coordinator.control.switches.set_read_repairs(true);
-        assert_eq!(client.ask("spop foo"), "2:spop foo");
-        let replayed = client.answer(0, "$1\r\na");
-        assert_eq!(replayed.matches("foo ._rem-set ._add-set SREM 1 1001 a").count(), 3, "{replayed}");
-        assert_eq!(client.answer(1, ":0"), "");
-        assert_eq!(client.answer(2, ":1"), "");
-        assert_eq!(client.answer(3, ":1"), "=$1\r\na");
     }
 
     #[test]

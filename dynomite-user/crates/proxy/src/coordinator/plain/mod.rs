@@ -1,4 +1,4 @@
-//! The parts of a request that only plain replication needs: its leader, hints, write pauses, read repair, and C nodes.
+//! The parts of a request that only plain replication needs: its leader, hints, write pauses, and C nodes.
 //! **This folder is frozen**, as the crate `replication` is: it gets fixes, and no features.
 
 pub(crate) mod clocks;
@@ -12,6 +12,5 @@ pub(crate) mod missed;
 pub(crate) mod paused;
 pub(crate) mod peer_calls;
 pub(crate) mod per_element;
-pub(crate) mod repair;
 pub(crate) mod repeat;
 pub(crate) mod resend;

@@ -102,7 +102,6 @@ impl Coordinator {
         match &entry.work {
             Work::Single { tokens, .. } => tokens.is_empty() || tokens.iter().any(|token| scope.covers(Some(*token))),
             Work::FanOut(fan) => scope.overlaps(fan.keys.get_or_init(|| keys(fan.written().1))),
-            Work::Background(background) => writes(background.request()),
             Work::Fragments(fragments) => match &fragments.join {
                 Join::Led(led) => writes(led.frame()),
                 Join::Flush(_) => true,

@@ -23,7 +23,7 @@ impl Coordinator {
         self.stats.bump(Stat::replays_repeated);
         let context = self.fragment_context(Some(ticket), 0, ClientId(lane), ConsistencyLevel::DcOne);
         if let Some(request) = request_of(&frame) {
-            self.dispatch(&request, Plan::of(target), None, context, now, effects);
+            self.dispatch(&request, Plan::of(target), context, now, effects);
         }
     }
 
@@ -38,7 +38,7 @@ impl Coordinator {
         for frame in early.acknowledged {
             let context = self.fragment_context(None, 0, ClientId(early.lane), ConsistencyLevel::DcOne);
             if let Some(request) = request_of(&frame) {
-                self.dispatch(&request, Plan::of(early.target), None, context, now, effects);
+                self.dispatch(&request, Plan::of(early.target), context, now, effects);
             }
         }
     }

@@ -8,7 +8,7 @@
 
 use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::commands::find;
-use dynomite_protocol::resp::repair::Sha;
+use dynomite_protocol::resp::script_digest::Sha;
 use dynomite_protocol::resp::{encode, replay, script_text};
 use dynomite_protocol::{Keys, Kind, Request, Routing, ScriptUse};
 use dynomite_ring::{ConsistencyLevel, Token, snitch};

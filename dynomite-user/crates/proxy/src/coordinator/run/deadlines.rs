@@ -5,8 +5,8 @@
 //! # A write that failed must not come back
 //!
 //! A client whose write has failed writes again, perhaps through another node. The failed write must not reach a
-//! replica behind the new one: it would replace a value that was acknowledged. Without read repair a replica knows no order
-//! but that of arrival, and TCP goes on sending what could not be delivered for as long as its connection exists. So:
+//! replica behind the new one: it would replace a value that was acknowledged. A replica knows no order but that of
+//! arrival, and TCP goes on sending what could not be delivered for as long as its connection exists. So:
 //!
 //! 1. **A write's error waits for every replica that was asked**, also for those in other datacenters: until they have
 //!    answered, have failed, or the deadline passes (`Gather::waiting_for_all`).
@@ -236,8 +236,7 @@ impl Flight {
             missed::count_target(fan.written(), *number, MissedWrite::timeout, cx.stats, cx.effects);
         }
         let outcome = fan.gather.on_deadline();
-        // With times a replica knows what is older.
-        let is_withdrawn = is_write && is_awaited && outcome == Outcome::Lost && fan.repair.is_none();
+        let is_withdrawn = is_write && is_awaited && outcome == Outcome::Lost;
         let lane = fan.lane;
         for (_, peer) in &late {
             cx.count_timeout(*peer);

@@ -18,7 +18,6 @@ use crate::coordinator::plain::compat::FrameForC;
 use crate::coordinator::plain::early::RemovalCheck;
 use crate::coordinator::plain::lagging::WriteLag;
 use crate::coordinator::plain::missed::{self, Applied};
-use crate::coordinator::plain::repair::{LoadedScripts, Repair, RepairEvent};
 use crate::coordinator::plain::repeat::Repeats;
 use crate::coordinator::plan::route::{self, TargetRole};
 use crate::coordinator::run::deadlines::Schedule;
@@ -42,8 +41,6 @@ pub(crate) struct FanOut {
     pub schedule: Schedule,
     /// A command that a working replica answers at once.
     pub is_quick: bool,
-    /// The request is sent as a script, which replaces `frame`.
-    pub repair: Option<Box<Repair>>,
     /// The results at targets that got it before the others.
     executed: Option<PriorExecution>,
     /// A leader has accepted the write.
@@ -119,7 +116,6 @@ impl FanOut {
             level,
             schedule: Schedule::default(),
             is_quick: false,
-            repair: None,
             finds: executed.as_ref().map_or_else(RemovalCheck::default, |prior| RemovalCheck::of(&prior.vote)),
             is_replayed: executed.is_some(),
             executed,
@@ -132,27 +128,6 @@ impl FanOut {
         }
     }
 
-    /// Returns the same request for the same targets in a new form. No target has been asked yet.
-    pub fn again(&self, repair: Repair, buffer: Vec<u8>) -> FanOut {
-        FanOut {
-            gather: self.gather.restarted(buffer),
-            held: None,
-            frame: Vec::new(),
-            for_c: FrameForC::Unknown,
-            enveloped: SmallVec::new(),
-            repair: Some(Box::new(repair)),
-            executed: None,
-            applied: Applied::default(),
-            lacks_quorum: false,
-            finds: RemovalCheck::default(),
-            repeats: Repeats::default(),
-            answered: None,
-            keys: OnceCell::new(),
-            lag: None,
-            ..*self
-        }
-    }
-
     /// Returns the same request for all targets, including standbys. It takes the frame, so this one cannot send any more.
     pub fn repeated(&mut self, repeats: Repeats, buffer: Vec<u8>) -> FanOut {
         FanOut {
@@ -161,7 +136,6 @@ impl FanOut {
             frame: std::mem::take(&mut self.frame),
             for_c: std::mem::take(&mut self.for_c),
             enveloped: SmallVec::new(),
-            repair: None,
             executed: None,
             applied: Applied::default(),
             lacks_quorum: false,
@@ -174,9 +148,9 @@ impl FanOut {
         }
     }
 
-    /// Returns the plan with the request, or with the script that replaces it.
+    /// Returns the plan with the request.
     pub fn written(&self) -> (&route::Plan, &[u8]) {
-        (self.gather.plan(), self.repair.as_ref().map_or(&self.frame, |repair| repair.request()))
+        (self.gather.plan(), &self.frame)
     }
 
     /// Returns the original reply of a target, unwrapped if necessary.
@@ -201,15 +175,13 @@ impl FanOut {
         leg: Leg,
         kind: Kind,
         local_datastore: &mut LocalDatastore,
-        known: &LoadedScripts,
         effects: &mut impl Effects,
     ) -> Result<(), SendError> {
         let protocol = self.expect.protocol();
         let dialect = dialect_of(target.peer, self.lane, effects);
-        let frame = match (&mut self.repair, dialect) {
-            (Some(repair), dialect) => repair.frame(Ticket::of_leg(leg).1, target, dialect, known),
-            (None, Dialect::Native) => &self.frame,
-            (None, Dialect::CDynomite) => self.for_c.frame(&self.frame, protocol)?,
+        let frame = match dialect {
+            Dialect::Native => &self.frame,
+            Dialect::CDynomite => self.for_c.frame(&self.frame, protocol)?,
         };
         let has_copies = self.gather.plan().targets.len() > 1;
         let outgoing = Outgoing { leg, frame, expect: self.expect, is_write: kind == Kind::Write, has_copies };
@@ -325,9 +297,6 @@ impl Flight {
     ) -> Step<'static> {
         fan.schedule = Schedule::of(kind, &fan, cx);
         let (class, due) = fan.schedule.due(cx.now);
-        if let Some(repair) = &fan.repair {
-            _ = self.observe(RepairEvent::Opened(repair), cx);
-        }
         let Delivery { reply_to, transform, started } = delivery;
         let entry = RequestState { reply_to, transform, kind, started, work: Work::FanOut(self.spare_fans.boxed(fan)) };
         let ticket = self.open(entry, class, due, cx.clients);
@@ -352,14 +321,7 @@ impl Flight {
                 failed.push((true, number, Fault::PeerLost));
                 continue;
             }
-            let sent = fan.send(
-                target,
-                ticket.leg(number),
-                kind,
-                &mut self.local_datastore,
-                &self.repair_state.known,
-                cx.effects,
-            );
+            let sent = fan.send(target, ticket.leg(number), kind, &mut self.local_datastore, cx.effects);
             match sent {
                 Ok(()) => {
                     self.forwarders.on_sent(fan.gather.plan(), target, ticket, cx.now);
@@ -399,7 +361,7 @@ impl Flight {
             return Err(Outcome::Pending);
         };
         let target = fan.gather.plan().targets[usize::from(number)];
-        fan.send(target, ticket.leg(number), *kind, &mut self.local_datastore, &self.repair_state.known, cx.effects)
+        fan.send(target, ticket.leg(number), *kind, &mut self.local_datastore, cx.effects)
             .map_err(|error| fan.on_fault(number, fault_of(error, target.peer), *kind, cx.stats, cx.effects))?;
         self.forwarders.on_sent(fan.gather.plan(), target, ticket, cx.now);
         Ok(())

@@ -1,14 +1,12 @@
 //! Gather: counts the replies to one request until its consistency level is met or cannot be met.
-//! Owns: the votes of one ticket, and stored replies. Knows nothing of: sockets, time, repair.
-//! Next on the walk: the client's reply; `repair` when replicas differ.
+//! Owns: the votes of one ticket, and stored replies. Knows nothing of: sockets, time.
+//! Next on the walk: the client's reply.
 //!
 //! - Replies are compared byte by byte within a datacenter, sets element by element. Each different reply is stored
 //!   once.
 //! - An error of a datastore is a reply like any other: replicas that return the same error agree. An error that a node
 //!   creates because it has no reply (`Fault`) is a missing vote, and so is one about the datastore's state instead of the
 //!   request (`Refusal`): another replica has executed the request, or can.
-//! - If a replica skipped a write because of a later write of the same node (`on_overtaken`), it counts as done and
-//!   agrees with whatever the other replicas reply.
 //! - A quorum is more than half of a datacenter's racks: one of one, three of four.
 //! - A read is sent only to as many replicas as a quorum needs. The others (`TargetRole::Standby`) are asked when one
 //!   of those fails, differs, or is slow (`hedge`).
@@ -30,7 +28,6 @@ use smallvec::SmallVec;
 use crate::coordinator::plain::per_element;
 use crate::coordinator::plan::route::{Need, Plan, Target, TargetRole};
 pub use by_leader::Leaders;
-use count::VoteCount;
 
 /// The effect of an event on the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,9 +90,6 @@ pub enum Comparison {
     /// By majority of complete replies. If no majority is possible, all integers count as equal: each of them confirms
     /// the write.
     Counts,
-    /// By timestamps in the replies, as soon as a majority has answered, or with the `last` reply. Without timestamps
-    /// by majority.
-    ByTime(fn(answers: &[&[u8]], quorum: usize, last: bool) -> Option<usize>),
 }
 
 /// The state of a target.
@@ -106,9 +100,6 @@ enum Vote {
     Waiting,
     /// Index in `Gather::kept`.
     Answered(u8),
-    /// The replica skipped the write and agrees with the others. Its own reply, at this index of `Gather::kept`, is
-    /// used only if all replicas skipped it.
-    Overtaken(u8),
     /// The reply does not count and was dropped.
     Dropped,
     Failed(Fault),
@@ -161,13 +152,7 @@ impl Gather {
         Gather { waits_for_all: true, ..self }
     }
 
-    /// Returns the same plan before any target was asked.
-    pub fn restarted(&self, bytes: Vec<u8>) -> Gather {
-        let (waits_for_all, leaders) = (self.waits_for_all, self.leaders.clone());
-        Gather { waits_for_all, leaders, ..Gather::new(self.plan.clone(), self.comparison, bytes) }
-    }
-
-    /// The same for all of the plan's targets at once.
+    /// Returns the same plan before any target was asked. Its standbys are asked at once.
     pub(crate) fn restarted_with_standbys(&self, bytes: Vec<u8>) -> Gather {
         let mut plan = self.plan.clone();
         plan.targets.iter_mut().for_each(|target| target.role = TargetRole::Vote);
@@ -202,22 +187,13 @@ impl Gather {
 
     /// Handles the reply of a target. Replies that do not count have no effect.
     pub fn on_reply(&mut self, index: u8, reply: Reply<'_>) -> Outcome {
-        self.take(index, reply, Vote::Answered)
-    }
-
-    /// Handles a target that skipped a write because a later one arrived first.
-    pub(crate) fn on_overtaken(&mut self, index: u8, reply: Reply<'_>) -> Outcome {
-        self.take(index, reply, Vote::Overtaken)
-    }
-
-    fn take(&mut self, index: u8, reply: Reply<'_>, vote: fn(u8) -> Vote) -> Outcome {
-        match self.count_reply(index, reply, vote) {
+        match self.count_reply(index, reply) {
             Outcome::Settled => Outcome::Straggler { differs: false },
             outcome => outcome,
         }
     }
 
-    fn count_reply(&mut self, index: u8, reply: Reply<'_>, vote: fn(u8) -> Vote) -> Outcome {
+    fn count_reply(&mut self, index: u8, reply: Reply<'_>) -> Outcome {
         let at = usize::from(index);
         if !matches!(self.votes.get(at), Some(Vote::Waiting | Vote::Failed(_))) {
             return self.pending_or_settled();
@@ -247,12 +223,11 @@ impl Gather {
         }
         let datacenter = self.plan.targets[at].datacenter;
         let kept = self.keep(datacenter, reply);
-        self.votes[at] = vote(kept);
+        self.votes[at] = Vote::Answered(kept);
         if is_open {
             return self.decide_unanimous().unwrap_or_else(|| self.decide(Some(kept)));
         }
-        let differs = self.votes[at] == Vote::Answered(kept)
-            && (reply.is_error || !self.leaders.is_awaited)
+        let differs = (reply.is_error || !self.leaders.is_awaited)
             && matches!(self.verdict(datacenter), DatacenterResult::Won { kept: majority, .. } if majority != kept);
         Outcome::Straggler { differs }
     }
@@ -326,7 +301,7 @@ impl Gather {
 
     /// Returns the targets that have answered, whether their replies count or not.
     pub(crate) fn replied(&self) -> impl Iterator<Item = &Target> {
-        let has_replied = |vote: &Vote| matches!(vote, Vote::Answered(_) | Vote::Overtaken(_) | Vote::Dropped);
+        let has_replied = |vote: &Vote| matches!(vote, Vote::Answered(_) | Vote::Dropped);
         self.plan.targets.iter().zip(&self.votes).filter(move |(_, vote)| has_replied(vote)).map(|(target, _)| target)
     }
 
@@ -438,8 +413,7 @@ impl Gather {
                 for datacenter in self.datacenters().collect::<SmallVec<u8, 8>>() {
                     match self.settle(datacenter) {
                         DatacenterResult::Won { kept, agreed } => {
-                            let is_said = |kept: &u8| !self.votes.contains(&Vote::Overtaken(*kept));
-                            winner = winner.filter(is_said).or(Some(kept));
+                            winner = winner.or(Some(kept));
                             all_agreed &= agreed;
                         }
                         DatacenterResult::Lost => return self.end_without(DatacenterResult::Lost),
@@ -470,7 +444,7 @@ impl Gather {
         let mut is_pending = false;
         for (_, vote) in votes {
             match *vote {
-                Vote::Answered(kept) | Vote::Overtaken(kept) => return DatacenterResult::Won { kept, agreed: true },
+                Vote::Answered(kept) => return DatacenterResult::Won { kept, agreed: true },
                 Vote::Waiting if !self.takes_any => return DatacenterResult::Pending,
                 Vote::Waiting => is_pending = true,
                 Vote::Failed(_) | Vote::Unasked | Vote::Dropped => {}
@@ -503,12 +477,6 @@ impl Gather {
     fn verdict(&self, datacenter: u8) -> DatacenterResult {
         let count = self.count(datacenter);
         let quorum = count.quorum();
-        if let Comparison::ByTime(newest) = self.comparison
-            && count.good >= quorum
-            && let Some(kept) = self.judged(newest, datacenter, &count)
-        {
-            return DatacenterResult::Won { kept, agreed: true };
-        }
         if count.most >= quorum && !self.needs_leader(datacenter, &count) {
             return DatacenterResult::Won { kept: count.most_kept, agreed: true };
         }
@@ -535,28 +503,6 @@ impl Gather {
             _ if per_element => DatacenterResult::Split,
             _ => self.first_good(datacenter),
         }
-    }
-
-    /// Selects a reply by timestamps.
-    fn judged(
-        &self,
-        newest: fn(&[&[u8]], usize, bool) -> Option<usize>,
-        datacenter: u8,
-        count: &VoteCount,
-    ) -> Option<u8> {
-        let mut kept: SmallVec<u8, 8> = SmallVec::new();
-        for (vote, target) in self.votes.iter().zip(&self.plan.targets) {
-            match *vote {
-                Vote::Answered(at) if target.datacenter == datacenter && !self.kept[usize::from(at)].is_error => {
-                    kept.push(at);
-                }
-                _ => {}
-            }
-        }
-        let frames: SmallVec<&[u8], 8> = kept.iter().map(|at| self.reply(*at).frame).collect();
-        // `SafeQuorum` accepts only what a majority has.
-        let last = count.pending == 0 && self.plan.need == Need::Quorum;
-        newest(&frames, count.quorum(), last).map(|at| kept[at])
     }
 
     fn first_good(&self, datacenter: u8) -> DatacenterResult {

@@ -155,7 +155,7 @@ mod tests {
     /// `!` releases stored writes. Prints what the datastore received, and `-w1` for refused requests.
     fn check(words: &str, expected: &str) {
         let one = ConsistencyLevel::DcOne;
-        let control = Arc::new(Control::new(one, one, false, NodeState::Normal));
+        let control = Arc::new(Control::new(one, one, NodeState::Normal));
         let stats = Stats::alone();
         let mut local_datastore = LocalDatastore::new(control.clone(), stats.clone());
         let mut recorder = Recorder::default();

@@ -31,7 +31,6 @@ use crate::coordinator::effects::{Ask, Dialect, Effects, Outgoing, SendError};
 use crate::coordinator::plain::early::EarlyReplay;
 use crate::coordinator::plain::forwarders::Forwarders;
 use crate::coordinator::plain::lagging;
-use crate::coordinator::plain::repair::{BackgroundTask, RepairState};
 use crate::coordinator::plan::suspects::Suspects;
 use crate::coordinator::run::fan_out::{BoxedFan, FanOut, SpareFans};
 use crate::coordinator::run::in_flight::{InFlight, Ticket};
@@ -47,7 +46,6 @@ pub(crate) struct Flight {
     pub lagging: lagging::WorkerLag,
     pub forwarders: Forwarders,
     spare_fans: SpareFans,
-    pub repair_state: RepairState,
     /// Number of `Work::Early`.
     pub early: usize,
     /// The requests of series beyond one for each ticket.
@@ -146,8 +144,6 @@ pub(crate) enum Work {
     Private(Private),
     /// A replayed command that a replica will get again.
     Early(Box<EarlyReplay>),
-    /// Started by this node itself, not by a client.
-    Background(Box<BackgroundTask>),
     /// The log's writer has it: see `dispatch::logged`.
     Logged,
     /// This replica is asked whether it is prompt again.
@@ -162,7 +158,6 @@ impl Flight {
             suspects: Suspects::default(),
             forwarders: Forwarders::default(),
             spare_fans: SpareFans::default(),
-            repair_state: RepairState::default(),
             early: 0,
             without_tickets: 0,
             lagging: Default::default(),

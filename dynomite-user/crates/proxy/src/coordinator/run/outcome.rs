@@ -1,5 +1,4 @@
 //! Passes the replies and failures of a fan-out to `gather`, and acts on the outcome: asks a standby, answers, or waits.
-//! A request that is sent as a script of read repair goes to `observe` instead.
 
 use dynomite_base::Stat;
 use dynomite_protocol::{Fault, Kind, Reply, write_error};
@@ -9,7 +8,6 @@ use crate::coordinator::clients::client_mut;
 use crate::coordinator::context::Context;
 use crate::coordinator::effects::Effects;
 use crate::coordinator::plain::forwarders;
-use crate::coordinator::plain::repair::RepairEvent;
 use crate::coordinator::plan::route::{self, TargetRole};
 use crate::coordinator::plan::suspects::Standing;
 use crate::coordinator::run::fan_out::FanOut;
@@ -39,9 +37,7 @@ impl Flight {
             }
         }
         let unanswering = fan.unanswering(number, reply);
-        let step = if fan.repair.is_some() {
-            self.observe(RepairEvent::Reply { ticket, number, reply }, cx)
-        } else if *kind == Kind::Write
+        let step = if *kind == Kind::Write
             && let Some(outcome) = fan.on_write_answered(number, reply, cx)
         {
             self.on_outcome(ticket, outcome, None, cx)
@@ -90,9 +86,10 @@ impl Flight {
             }
             _ => {}
         }
-        let Some((fan, _)) = self.fan(ticket) else { return Step::Waiting };
+        if self.fan(ticket).is_none() {
+            return Step::Waiting;
+        }
         let step = match outcome {
-            _ if fan.repair.is_some() => self.observe(RepairEvent::Outcome { ticket, outcome, current }, cx),
             Outcome::Won { answer, agreed } => self.win(ticket, answer, agreed, current, cx).unwrap_or(Step::Waiting),
             Outcome::Lost => self.repeat(ticket, cx).unwrap_or_else(|| self.lose(ticket, cx)),
             _ => Step::Waiting,
@@ -142,11 +139,10 @@ impl Flight {
     }
 
     /// Answers with an error that says why the consistency level was not met.
-    pub fn lose(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Step<'static> {
+    fn lose(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) -> Step<'static> {
         let Some(entry) = self.tickets.get_mut(ticket) else { return Step::Waiting };
         let Work::FanOut(fan) = &entry.work else { return Step::Waiting };
-        // With the times of read repair a replica skips a late write.
-        if entry.kind == Kind::Write && fan.repair.is_none() {
+        if entry.kind == Kind::Write {
             forwarders::on_failed_write(fan, cx);
         }
         let mut error = cx.buffers.empty();
@@ -178,9 +174,6 @@ impl Flight {
     /// Closes the ticket. Later replies are dropped.
     pub(crate) fn drop_fan(&mut self, ticket: Ticket, cx: &mut Context<'_, impl Effects>) {
         let Some(RequestState { work: Work::FanOut(mut fan), .. }) = self.tickets.close(ticket) else { return };
-        if let Some(repair) = fan.repair.take() {
-            _ = self.observe(RepairEvent::Closed(repair, &fan), cx);
-        }
         self.send_again_later(std::mem::take(&mut fan.finds), &fan.frame, fan.lane, cx);
         cx.buffers.keep(fan.gather.take_buffer());
         cx.buffers.keep(std::mem::take(&mut fan.frame));
@@ -190,7 +183,7 @@ impl Flight {
 
 impl RequestState {
     /// Counts a fan-out that has met its consistency level, and takes its receiver.
-    pub(crate) fn count_win(&mut self, agreed: bool, cx: &Context<'_, impl Effects>) -> Option<(Delivery, &FanOut)> {
+    fn count_win(&mut self, agreed: bool, cx: &Context<'_, impl Effects>) -> Option<(Delivery, &FanOut)> {
         let delivery = self.take_delivery();
         let Work::FanOut(fan) = &mut self.work else { return None };
         if agreed {

@@ -73,7 +73,7 @@ impl Coordinator {
         let mut frame = self.buffers.empty();
         cursor.write_request(&request, &mut frame);
         let context = self.fragment_context(Some(parent), 0, client, ConsistencyLevel::DcOne);
-        self.dispatch(&Request { frame: &frame, ..request }, Plan::of(target), None, context, now, effects);
+        self.dispatch(&Request { frame: &frame, ..request }, Plan::of(target), context, now, effects);
         self.buffers.keep(frame);
     }
 

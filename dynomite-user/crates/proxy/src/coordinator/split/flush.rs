@@ -167,7 +167,7 @@ impl Coordinator {
         let parent = self.open_fragments(client, request, join, 0, now);
         for (number, target) in all.targets.iter().enumerate() {
             let context = self.fragment_context(parent, number, client, level);
-            self.dispatch(request, route::Plan::of(*target), None, context, now, effects);
+            self.dispatch(request, route::Plan::of(*target), context, now, effects);
         }
         let Some(parent) = parent else { return };
         if let Some(flush) = flush_mut(&mut self.flight.tickets, parent) {

@@ -4,7 +4,6 @@
 
 use dynomite_base::{Moment, Stat};
 use dynomite_protocol::resp::parts::Places;
-use dynomite_protocol::resp::repair::Rewrite;
 use dynomite_protocol::{Fault, Merge, Reply, Request, c_peer, split};
 use dynomite_ring::ConsistencyLevel;
 use smallvec::SmallVec;
@@ -80,8 +79,7 @@ impl Coordinator {
             let fragment = fragment.request();
             let token = fragment.key.map(|key| self.token(key));
             let mut plan = self.plan(&fragment, token, level, Origin::Client, effects);
-            let repair = self.prepare_repair(Rewrite::of, &fragment, &plan, level, effects);
-            self.adapt_rewritten(&fragment, repair.as_deref(), &mut plan, client.0, effects).map(|()| (plan, repair))
+            self.adapt(&fragment, &mut plan, client.0, effects).map(|()| plan)
         });
         let plans = match plans.collect::<Result<Vec<_>, String>>() {
             Ok(plans) => plans,
@@ -91,9 +89,9 @@ impl Coordinator {
             }
         };
         let parent = self.open_fragments(client, request, Join::Merge(split.merge), split.fragments.len(), now);
-        for (number, (fragment, (plan, repair))) in split.fragments.iter().zip(plans).enumerate() {
+        for (number, (fragment, plan)) in split.fragments.iter().zip(plans).enumerate() {
             let context = self.fragment_context(parent, number, client, level);
-            self.dispatch(&fragment.request(), plan, repair, context, now, effects);
+            self.dispatch(&fragment.request(), plan, context, now, effects);
         }
     }
 
@@ -117,7 +115,7 @@ impl Coordinator {
         let parent = self.open_fragments(client, request, join, targets.len(), now);
         for (number, target) in targets.into_iter().enumerate() {
             let context = self.fragment_context(parent, number, client, ConsistencyLevel::DcOne);
-            self.dispatch(request, Plan::of(target), None, context, now, effects);
+            self.dispatch(request, Plan::of(target), context, now, effects);
         }
     }
 

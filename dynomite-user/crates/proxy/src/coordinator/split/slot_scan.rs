@@ -102,7 +102,7 @@ impl Coordinator {
         [b"SCAN", cursor, b"COUNT", STEP].iter().for_each(|word| encode::bulk(word, &mut frame));
         let context = self.fragment_context(Some(parent), 0, lane, ConsistencyLevel::DcOne);
         if let Some(request) = request_of(&frame) {
-            self.dispatch(&request, Plan::of(Target::vote(PeerId::SELF, 0)), None, context, now, effects);
+            self.dispatch(&request, Plan::of(Target::vote(PeerId::SELF, 0)), context, now, effects);
         }
         self.buffers.keep(frame);
     }

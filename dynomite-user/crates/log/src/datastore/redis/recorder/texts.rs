@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use dynomite_protocol::resp::repair::{Sha, sha};
+use dynomite_protocol::resp::script_digest::{Sha, sha};
 
 use super::{Recorder, SCRIPT_END, find, forms, surround, wrap};
 

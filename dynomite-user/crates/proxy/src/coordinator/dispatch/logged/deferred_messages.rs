@@ -143,7 +143,7 @@ impl Coordinator {
             if group.abandoned.is_none() {
                 context.reply_to = ReplyTo::Client(*position);
             }
-            self.dispatch(&request, plan, None, context, now, effects);
+            self.dispatch(&request, plan, context, now, effects);
         }
     }
 }

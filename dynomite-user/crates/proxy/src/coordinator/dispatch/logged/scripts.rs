@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 use dynomite_protocol::resp::encode;
-use dynomite_protocol::resp::repair::Sha;
+use dynomite_protocol::resp::script_digest::Sha;
 use dynomite_protocol::{Across, Kind, Merge, Reply, Request, ScriptUse};
 use dynomite_ring::{ConsistencyLevel, PeerId};
 

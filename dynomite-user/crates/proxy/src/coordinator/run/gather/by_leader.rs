@@ -16,7 +16,8 @@
 
 use smallvec::SmallVec;
 
-use super::{Comparison, DatacenterResult, Gather, Vote, VoteCount};
+use super::count::VoteCount;
+use super::{Comparison, DatacenterResult, Gather, Vote};
 
 #[derive(Clone, Debug, Default)]
 pub struct Leaders {

@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 
-use super::{Comparison, Gather, GatherState, Outcome, StoredReply, Vote, WinningReply};
+use super::{Gather, GatherState, Outcome, StoredReply, Vote, WinningReply};
 use crate::coordinator::plan::route::{Need, TargetRole};
 
 /// The counted votes of one datacenter.
@@ -34,9 +34,8 @@ impl Gather {
     /// Returns what `decide` would after a reply, in one pass, for the usual quorum: one datacenter whose replicas have all given the same
     /// answer so far. `None`: it is another case.
     pub(super) fn decide_unanimous(&mut self) -> Option<Outcome> {
-        let is_by_majority = self.leaders.numbers.is_empty() && !matches!(self.comparison, Comparison::ByTime(_));
         if self.plan.need == Need::One
-            || !is_by_majority
+            || !self.leaders.numbers.is_empty()
             || !matches!(self.kept[..], [StoredReply { is_error: false, .. }])
         {
             return None;
@@ -59,7 +58,6 @@ impl Gather {
     pub(super) fn count(&self, datacenter: u8) -> VoteCount {
         let mut count = VoteCount::default();
         let mut votes: SmallVec<usize, 8> = self.kept.iter().map(|_| 0).collect();
-        let (mut overtaken, mut overtaken_kept) = (0, 0);
         for (at, target) in self.plan.targets.iter().enumerate() {
             let counts = if self.plan.need == Need::One { true } else { target.datacenter == datacenter };
             if !counts || self.plan.role_of(at) == TargetRole::Copy {
@@ -73,7 +71,6 @@ impl Gather {
                     count.unasked += 1;
                 }
                 Vote::Answered(kept) => votes[usize::from(kept)] += 1,
-                Vote::Overtaken(kept) => (overtaken, overtaken_kept) = (overtaken + 1, kept),
                 Vote::Unasked | Vote::Dropped | Vote::Failed(_) => {}
             }
         }
@@ -93,19 +90,6 @@ impl Gather {
                 count.most_errors = count.most_errors.max(given);
             } else {
                 count.good += given;
-            }
-        }
-        match count {
-            _ if overtaken == 0 => {}
-            // Another replica may still send the reply with which these agree.
-            VoteCount { most: 0, pending: 1.., .. } => count.pending += overtaken,
-            VoteCount { most: 0, .. } => {
-                (count.good, count.most, count.most_kept) = (overtaken, overtaken, overtaken_kept);
-            }
-            VoteCount { numbers, .. } => {
-                count.good += overtaken;
-                count.most += overtaken;
-                count.numbers += if numbers > 0 { overtaken } else { 0 };
             }
         }
         count

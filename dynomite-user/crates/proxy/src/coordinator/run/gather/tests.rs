@@ -46,8 +46,8 @@ fn scene<'a>(need: Need, words: &[&'a str]) -> (Scene, Vec<&'a str>) {
 }
 
 impl Scene {
-    /// `r1=A` replies A, `r1=!E` with an error, `r1=-` fails, `r1=~` fails before anything was sent, `r1=<A` skipped
-    /// the write and replies A, `slow` asks a standby, `deadline` passes.
+    /// `r1=A` replies A, `r1=!E` with an error, `r1=-` fails, `r1=~` fails before anything was sent,
+    /// `slow` asks a standby, `deadline` passes.
     fn step(&mut self, event: &str) -> (Outcome, Vec<u8>) {
         let Some((name, what)) = event.split_once('=') else {
             let outcome = match event {
@@ -65,7 +65,6 @@ impl Scene {
         let outcome = match what {
             "-" => self.gather.on_fault(index, Fault::PeerLost),
             "~" => self.gather.on_fault(index, Fault::PeerNotConnected),
-            _ if what.starts_with('<') => self.gather.on_overtaken(index, Reply { frame: &frame, is_error: false }),
             _ => self.gather.on_reply(index, Reply { frame: &frame, is_error: what.starts_with('!') }),
         };
         (outcome, frame)
@@ -124,29 +123,6 @@ fn check(script: &str, expected: &str) {
     check_by(Comparison::Whole, script, expected);
 }
 
-/// A later write arrived first.
-#[test]
-fn an_overtaken_replica_votes_with_the_others() {
-    for level in ["dc_quorum", "dc_safe_quorum"] {
-        let check =
-            |script: &str, comparison, expected: &str| check_by(comparison, &format!("{level} {script}"), expected);
-        check("r1=<O r2=<P r3=A", Comparison::Whole, "won A");
-        check("r1=A r2=<O r3=B", Comparison::Whole, "won A, differs");
-        check("r1=<O r2=<O r3=-", Comparison::Whole, "won <O");
-        check("r1=<O r2=- r3=-", Comparison::Whole, "lost");
-        check("r1 r2 r3 : r1=<O r2=<O deadline", Comparison::Whole, "won <O");
-        check("r1=<O r2=:1 r3=:0", Comparison::Counts, "won :1, differs");
-        check("r1=:1 r2=:0 r3=<O r4=<O r5=:2", Comparison::Counts, "won :1, differs");
-        // The reply may come from another datacenter.
-        check("r1=<O r2=<O x1=A x2=A", Comparison::Whole, "won A");
-        check("r1=<O r2=<O x1=<O x2=<O", Comparison::Whole, "won <O");
-        check("r1=A r2=A r3=<O", Comparison::Whole, "won A");
-    }
-    check("dc_quorum r1=A r2=B r3=C r4=<O r5=-", "won A at odds");
-    check("dc_one r1=<O r2=A", "won <O");
-}
-
-/// On some replicas, a repair has delivered a later write first.
 #[test]
 fn numbers_agree_where_they_only_count() {
     let check = |script: &str, expected: &str| check_by(Comparison::Counts, script, expected);
@@ -415,7 +391,7 @@ fn arrays_may_be_decided_by_element() {
 }
 
 #[test]
-fn replies_are_kept_for_read_repair() {
+fn the_reply_of_each_replica_is_kept() {
     let (_, scene) = run("dc_quorum r1=A r2=B r3=A", Comparison::Whole);
     let answers: Vec<_> = scene.gather.answers().map(|(index, reply)| (index, reply.frame)).collect();
     assert_eq!(answers, [(0, &b"A"[..]), (1, b"B"), (2, b"A")]);

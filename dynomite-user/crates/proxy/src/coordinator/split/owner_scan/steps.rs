@@ -64,10 +64,10 @@ impl Coordinator {
         };
         let context = self.fragment_context(Some(parent), number as usize, client, ConsistencyLevel::DcOne);
         let plan = route::Plan::of(target);
-        let Some(cursor) = cursor else { return self.dispatch(&request, plan, None, context, now, effects) };
+        let Some(cursor) = cursor else { return self.dispatch(&request, plan, context, now, effects) };
         let mut frame = self.buffers.empty();
         cursor.frame(&request, &mut frame);
-        self.dispatch(&Request { frame: &frame, ..request }, plan, None, context, now, effects);
+        self.dispatch(&Request { frame: &frame, ..request }, plan, context, now, effects);
         self.buffers.keep(frame);
     }
 
