@@ -87,7 +87,7 @@ fn build(toolchain: &Toolchain) -> Result<Vec<u8>> {
     let mut command = toolchain.cargo_build();
     command.args(["--release", "--target", TARGET, "--target-dir"]).arg(shell::target().join("ebpf"));
     command.current_dir(shell::root().join("dynomite-ebpf"));
-    command.env("CARGO_ENCODED_RUSTFLAGS", flags(&linker)?.join("\x1f"));
+    command.env("CARGO_ENCODED_RUSTFLAGS", flags(&linker, &toolchain.sysroot)?.join("\x1f"));
     shell::run(&mut command)?;
     strip(&fs::read(&built).with_context(|| built.display().to_string())?)
 }
@@ -112,7 +112,7 @@ fn kept_hash() -> PathBuf {
 }
 
 /// Flags for the linker and for type information. They also remove paths of this machine from the object.
-fn flags(linker: &Path) -> Result<Vec<String>> {
+fn flags(linker: &Path, sysroot: &Path) -> Result<Vec<String>> {
     let registry = std::env::var_os("CARGO_HOME").map(PathBuf::from);
     let registry = registry.or_else(|| Some(std::env::home_dir()?.join(".cargo"))).context("no home")?;
     Ok(vec![
@@ -122,6 +122,7 @@ fn flags(linker: &Path) -> Result<Vec<String>> {
         "--cfg=bpf_target_arch=\"x86_64\"".into(),
         format!("--remap-path-prefix={}=.", shell::root().display()),
         format!("--remap-path-prefix={}=cargo", registry.display()),
+        format!("--remap-path-prefix={}=rust", sysroot.join("lib/rustlib/src/rust").display()),
     ])
 }
 

@@ -19,7 +19,7 @@ const PACKAGES: &[&str] = &["rustc-web", "libstd-rust-web-dev-bpf"];
 pub struct Toolchain {
     /// The first line of `rustc --version`.
     pub version: String,
-    rustc: PathBuf,
+    pub sysroot: PathBuf,
     /// The option of `cargo build` that this compiler needs.
     option: &'static str,
 }
@@ -29,9 +29,8 @@ impl Toolchain {
     pub fn find() -> Result<Toolchain> {
         let with = |rustc: &str, needed: &str, option| {
             let sysroot = PathBuf::from(output(shell::program(rustc).args(["--print", "sysroot"])).ok()?);
-            let rustc = sysroot.join("bin/rustc");
-            let version = output(Command::new(&rustc).arg("--version")).ok()?;
-            sysroot.join("lib/rustlib").join(needed).is_dir().then_some(Toolchain { version, rustc, option })
+            let version = output(shell::program(rustc).arg("--version")).ok()?;
+            sysroot.join("lib/rustlib").join(needed).is_dir().then_some(Toolchain { version, sysroot, option })
         };
         let of_project = with("rustc", "src/rust/library/core", "-Zbuild-std=core");
         // Debian 12 has Rust 1.96, which is older than the manifests ask for. The sources of the object, those of
@@ -56,18 +55,22 @@ impl Toolchain {
         })
     }
 
+    fn rustc(&self) -> PathBuf {
+        self.sysroot.join("bin/rustc")
+    }
+
     pub fn cargo_build(&self) -> Command {
         let mut command = shell::cargo();
         // The target, its inline assembly and the build of `core` are unstable features.
-        command.args(["build", self.option]).env("RUSTC", &self.rustc).env("RUSTC_BOOTSTRAP", "1");
+        command.args(["build", self.option]).env("RUSTC", self.rustc()).env("RUSTC_BOOTSTRAP", "1");
         command
     }
 
     /// Returns bpf-linker. The linker reads the compiler's bitcode, so it is built with the compiler's own LLVM.
     pub fn linker(&self) -> Result<PathBuf> {
-        let libraries = output(shell::program("ldd").arg(&self.rustc))?;
+        let libraries = output(shell::program("ldd").arg(self.rustc()))?;
         let (library, major) =
-            llvm(&libraries).with_context(|| format!("{} loads no libLLVM", self.rustc.display()))?;
+            llvm(&libraries).with_context(|| format!("{} loads no libLLVM", self.rustc().display()))?;
         let install = |prefix: &Path| {
             // The build looks for libLLVM.so, and the program for the library's full name.
             fs::create_dir(prefix.join("lib"))?;
