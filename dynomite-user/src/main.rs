@@ -269,7 +269,7 @@ fn kernel_check(arguments: &CommandLine) -> anyhow::Result<ExitCode> {
     let mut all_can = true;
     let wants_local = config.as_ref().is_some_and(|config| config.kernel.wants_local_clients());
     let local = probe::local_parts(&proven).into_iter().filter(|_| wants_local);
-    for (part, result) in probe::parts(&proven).into_iter().chain(local).chain([("guard", guard)]) {
+    for (part, result) in [("route", probe::route(&proven))].into_iter().chain(local).chain([("guard", guard)]) {
         match result {
             Ok(trials) => {
                 writeln!(out, "{part}: yes")?;

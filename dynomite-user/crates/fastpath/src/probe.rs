@@ -165,11 +165,6 @@ pub fn route(proven: &Result<Proven, Off>) -> Result<&Vec<Trial>, &Off> {
     proven.as_ref().and_then(|proven| proven.route.as_ref())
 }
 
-/// The same with its name, as `kernel-check` lists it.
-pub fn parts(proven: &Result<Proven, Off>) -> [(&'static str, Result<&Vec<Trial>, &Off>); 1] {
-    [("route", route(proven))]
-}
-
 /// The same for the two parts of the local route.
 pub fn local_parts(proven: &Result<Proven, Off>) -> [(&'static str, Result<&Vec<Trial>, &Off>); 2] {
     let requests = proven.as_ref().and_then(|proven| proven.route.as_ref().and(proven.local_requests.as_ref()));

@@ -118,7 +118,7 @@ impl Kernel {
         let route = self.why_off(&state);
         let path = state.path();
         let guarded = self.guard_monitor.as_ref().map_or(&[][..], |guard_monitor| guard_monitor.trials());
-        let trials = probe::parts(&state.proven)
+        let trials = [("route", probe::route(&state.proven))]
             .into_iter()
             .chain(probe::local_parts(&state.proven))
             .filter_map(|(_, proven)| proven.ok())
