@@ -12,7 +12,6 @@ mod decided;
 mod element_scans;
 mod eviction;
 mod failures;
-mod first_release;
 mod foreign_keys;
 mod from_init;
 mod gossip;

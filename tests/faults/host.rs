@@ -20,7 +20,7 @@ use crate::network::Namespace;
 use crate::process::{Process, wait_for};
 use crate::resp;
 use crate::ring::peer_address;
-use crate::scenario::{Release, Scenario, Step, Store};
+use crate::scenario::{Scenario, Step, Store};
 use crate::store::Connection;
 
 /// The addresses within a host's namespace.
@@ -43,12 +43,9 @@ pub struct Programs {
     /// The daemon under test [default: that of this checkout]
     #[arg(long)]
     pub daemon: PathBuf,
-    /// The daemon of an earlier release, for the scenarios that upgrade a cluster with the log
+    /// The daemon of the last release, for the scenarios that upgrade a cluster
     #[arg(long)]
     pub previous: Option<PathBuf>,
-    /// The daemon of the last release without the log, for the scenarios that upgrade a plain cluster
-    #[arg(long)]
-    pub previous_plain: Option<PathBuf>,
     /// The datastore for the scenarios of Redis
     #[arg(long, default_value = "redis-server")]
     pub datastore: PathBuf,
@@ -61,18 +58,15 @@ pub struct Programs {
 }
 
 impl Programs {
-    pub fn of(&self, release: Release) -> Result<&Path> {
-        match release {
-            Release::Previous => self.previous.as_deref().context("this upgrade needs --previous"),
-            Release::Plain => self.previous_plain.as_deref().context("this upgrade needs --previous-plain"),
-        }
+    /// Returns the daemon under test, or that of the last release.
+    pub fn of(&self, is_upgraded: bool) -> Result<&Path> {
+        if is_upgraded { Ok(&self.daemon) } else { self.previous.as_deref().context("this upgrade needs --previous") }
     }
 
     /// Returns each daemon that was given, with the name of its option.
     pub fn daemons(&self) -> impl Iterator<Item = (&'static str, &Path)> {
-        let earlier = [("previous", &self.previous), ("previous-plain", &self.previous_plain)];
-        let earlier = earlier.into_iter().filter_map(|(name, path)| Some((name, path.as_deref()?)));
-        [("daemon", self.daemon.as_path())].into_iter().chain(earlier)
+        let previous = self.previous.as_deref().map(|path| ("previous", path));
+        [("daemon", self.daemon.as_path())].into_iter().chain(previous)
     }
 
     /// Returns the program of a datastore, with the name of its option.
@@ -155,15 +149,15 @@ impl Host {
         let is_down = Arc::default();
         let mut host =
             Host { node, datastore, namespace, is_down, stallable_disk, is_upgraded: false, store, directory };
-        host.install(programs, scenario.upgrades_from)?;
+        host.install(programs, !scenario.is_upgrade)?;
         Ok(host)
     }
 
-    /// Puts an earlier release or the daemon under test at the node's path, as a package manager does. A running node is
+    /// Puts the last release or the daemon under test at the node's path, as a package manager does. A running node is
     /// not affected.
-    pub fn install(&mut self, programs: &Programs, release: Option<Release>) -> Result<()> {
-        let program = release.map_or(Ok(&*programs.daemon), |release| programs.of(release))?;
-        self.is_upgraded = release.is_none();
+    pub fn install(&mut self, programs: &Programs, is_upgraded: bool) -> Result<()> {
+        let program = programs.of(is_upgraded)?;
+        self.is_upgraded = is_upgraded;
         let path = self.directory.join("dynomite");
         let _ = fs::remove_file(&path);
         let placed = fs::hard_link(program, &path).or_else(|_| fs::copy(program, &path).map(drop));

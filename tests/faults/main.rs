@@ -5,8 +5,8 @@
 //!
 //! `cargo xtask faults` and `cargo xtask upgrade` run the suite as root. A seed repeats the schedule, but not the
 //! timing of the processes. A run with anomalies leaves `history.jsonl`, configurations and logs in
-//! `target/faults/NAME`. The daemon of `--previous` is a release with the log, and the one of `--previous-plain` is
-//! fac568f. All daemons must be the programs themselves, not scripts that start them.
+//! `target/faults/NAME`. The daemon of `--previous` is the last release. Both daemons must be the programs themselves,
+//! not scripts that start them.
 //!
 //! `--store memcached` chooses the scenarios of memcached, also for `--random`.
 //!
@@ -40,7 +40,7 @@ use anyhow::{Result, ensure};
 use clap::Parser;
 
 const USAGE: &str = "cargo xtask faults [OPTIONS] [NAMES]...
-       cargo xtask upgrade [--from previous|older|all|COMMIT] [OPTIONS] [NAMES]...
+       cargo xtask upgrade [OPTIONS] [NAMES]...
        cargo xtask faults check HISTORY";
 
 #[derive(Parser)]

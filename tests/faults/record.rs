@@ -23,7 +23,7 @@ use crate::network::Network;
 use crate::process::{CONDITION_TIMEOUT, Process, wait_at_most, wait_for};
 use crate::ring::{self, Ring};
 use crate::sandbox;
-use crate::scenario::{Release, Scenario, Step, Target};
+use crate::scenario::{Scenario, Step, Target};
 use crate::workload::{self, Client, Load};
 
 /// The load goes on for this time after the faults were undone, so that it meets the recovery.
@@ -121,7 +121,7 @@ impl<'a> Recorder<'a> {
             let is_settled = || recorder.snapshot().is_ok_and(|snapshot| snapshot.is_settled());
             ensure!(wait_for(is_settled), "the new cluster does not replicate the idle keys");
         }
-        if scenario.upgrades_from == Some(Release::Previous) {
+        if scenario.is_upgrade && !scenario.begins_plain() {
             recorder.learn_previous_version()?;
         }
         if scenario.schedule().contains(&Step::KeptLog) {
@@ -208,7 +208,6 @@ impl<'a> Recorder<'a> {
                 });
             }
             Step::KeptLog => self.check_kept_log()?,
-            Step::LeftLog => self.check_left_log()?,
             Step::KeptVersion => self.check_previous_version(),
             Step::NewVersion => self.await_newest_version(),
             Step::UnreadyWithin(host, ms) => {
@@ -237,8 +236,8 @@ impl<'a> Recorder<'a> {
                     self.record(Event::Unavailable(format!("no new process takes over from node {host}")));
                 }
             }
-            Step::Install(host) => self.hosts[host].install(self.programs, None)?,
-            Step::Downgrade(host) => self.hosts[host].install(self.programs, self.scenario.upgrades_from)?,
+            Step::Install(host) => self.hosts[host].install(self.programs, true)?,
+            Step::Downgrade(host) => self.hosts[host].install(self.programs, false)?,
             Step::Replication(host, value) => self.hosts[host].set_option("replication", value)?,
             Step::ForgetScripts(host) => drop(self.hosts[host].ask_redis(&["SCRIPT", "FLUSH"])?),
             Step::Flush(host) => drop(self.hosts[host].connect_datastore().and_then(|mut it| it.flush())),
@@ -375,15 +374,11 @@ impl<'a> Recorder<'a> {
     /// Records the errors that `Step::HasLog` or `Scenario::forbids_errors` forbids.
     fn record_errors(&mut self) {
         let is_forbidden = |one: &&Operation| {
-            let (mut has_log, mut is_plain_release) = (None, false);
+            let mut has_log = None;
             for (_, step) in self.performed.iter().take_while(|(at, _)| *at <= one.end) {
                 match *step {
                     Step::HasLog(wanted) => has_log = Some(wanted),
                     Step::Stop(_) => has_log = has_log.filter(|has_log| *has_log),
-                    Step::Install(host) | Step::Downgrade(host) if host == one.node => {
-                        is_plain_release =
-                            *step == Step::Downgrade(host) && self.scenario.upgrades_from == Some(Release::Plain);
-                    }
                     _ => {}
                 }
             }
@@ -397,7 +392,6 @@ impl<'a> Recorder<'a> {
             has_log.is_some()
                 && !has_left
                 && !lacks_third
-                && !is_plain_release
                 && !one.is_host_down
                 && ["ERR ", "ERROR", "EXECABORT"].iter().any(|word| text.contains(word))
         };

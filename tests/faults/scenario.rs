@@ -33,8 +33,8 @@ pub struct Scenario {
     pub forbids_errors: bool,
     /// Only the log promises to pass, so plain replication runs the scenario only by its name.
     pub needs_log: bool,
-    /// The nodes begin as this release, and not as the daemon under test.
-    pub upgrades_from: Option<Release>,
+    /// The nodes begin as the last release, and not as the daemon under test.
+    pub is_upgrade: bool,
     /// The steps run under load. After the last one every fault is undone.
     pub steps: &'static [Step],
 }
@@ -52,13 +52,6 @@ pub enum Level {
     Quorum,
     SafeQuorum,
     EachSafeQuorum,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Release {
-    /// The last release without the log.
-    Plain,
-    Previous,
 }
 
 /// The keys that a client writes. `Deletes` always has one writer for a key, and `Locks` always competes.
@@ -94,8 +87,6 @@ pub enum Step {
     HasLog(bool),
     /// No node has left the log or rebuilt its datastore since the load began.
     KeptLog,
-    /// Waits until every node has deleted its log.
-    LeftLog,
     /// Every upgraded node that runs still uses the log's version of the previous release.
     KeptVersion,
     /// Waits until every node uses the newest version that it reads.
@@ -248,6 +239,10 @@ impl Scenario {
         unroll(self.steps)
     }
 
+    pub fn begins_plain(&self) -> bool {
+        self.options.contains(&"replication=plain")
+    }
+
     /// Returns a step that would have no effect, because the cluster lacks its host or link.
     pub fn void_step(&self) -> Option<Step> {
         let hosts = self.datacenters().len();
@@ -255,13 +250,13 @@ impl Scenario {
             Step::Cut(from, to) | Step::CutOneWay(from, to) => from == to || from.max(to) >= hosts,
             Step::CutDatacenters | Step::DelayDatacenters(_) => self.racks.len() < 2,
             Step::Isolate(host) | Step::Delay(host, _) | Step::Skew(host, _) => host >= hosts,
-            Step::Install(host) | Step::Downgrade(host) => host >= hosts || self.upgrades_from.is_none(),
+            Step::Install(host) | Step::Downgrade(host) => host >= hosts || !self.is_upgrade,
             Step::HotRestart(host) | Step::ForgetScripts(host) | Step::Replication(host, _) => host >= hosts,
             Step::Bandwidth(host, _) | Step::StallDisk(host) | Step::ResumeDisk(host) => host >= hosts,
             Step::SaveSnapshot(host) | Step::RestoreSnapshot(host) | Step::Flush(host) => host >= hosts,
             Step::UnreadyWithin(host, _) | Step::TakesWrite(host) | Step::LargeWrite(host, _) => host >= hosts,
             Step::Overload(host, _) => host >= hosts,
-            Step::KeptLog | Step::LeftLog | Step::KeptVersion | Step::NewVersion => false,
+            Step::KeptLog | Step::KeptVersion | Step::NewVersion => false,
             Step::Join(host) => !(hosts - self.spares.len()..hosts).contains(&host),
             Step::Move(host, _) | Step::Leave(host) | Step::Destroy(host) => host >= hosts,
             Step::Remove(host) | Step::Replace(host) => host >= hosts,

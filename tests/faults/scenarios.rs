@@ -42,7 +42,7 @@ pub const BASE: Scenario = Scenario {
     in_scripts: false,
     forbids_errors: false,
     needs_log: false,
-    upgrades_from: None,
+    is_upgrade: false,
     steps: &[],
 };
 

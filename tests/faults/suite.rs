@@ -15,7 +15,7 @@ use crate::history::History;
 use crate::host::Programs;
 use crate::known::{self, Verdict};
 use crate::random::Kind;
-use crate::scenario::{Release, Scenario, Store};
+use crate::scenario::{Scenario, Store};
 use crate::scenarios::{self, SAMPLE, memcached};
 use crate::{random, record, sandbox, table};
 
@@ -28,7 +28,7 @@ const QUIET_TIME_IF_KNOWN: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// The scenarios to run, or `random` or `memcached-random` for that of the seed [default: all; with an earlier release, all upgrades from it]
+    /// The scenarios to run, or `random` or `memcached-random` for that of the seed [default: all; with --previous, all upgrades]
     names: Vec<String>,
     /// Run the scenarios for CI
     #[arg(long, conflicts_with_all = ["names", "random"])]
@@ -114,10 +114,7 @@ fn choose(args: &Args, seed: u64) -> Result<Vec<Scenario>> {
     if args.sample && !args.programs.has_earlier_release() {
         SAMPLE.iter().map(|name| find(name, seed)).filter(|found| found.as_ref().map_or(true, applies)).collect()
     } else if args.names.is_empty() {
-        let is_chosen = |scenario: &Scenario| match scenario.upgrades_from {
-            Some(release) => args.programs.of(release).is_ok(),
-            None => !args.programs.has_earlier_release(),
-        };
+        let is_chosen = |scenario: &Scenario| scenario.is_upgrade == args.programs.has_earlier_release();
         Ok(scenarios::all().filter(is_chosen).filter(applies).collect())
     } else {
         // A scenario has one directory, so it runs once however often it is named.
@@ -150,7 +147,7 @@ fn run_one(args: &Args, scenario: &Scenario, seed: u64) -> Option<Verdict> {
     let name =
         if scenario.name.ends_with(random::NAME) { format!("{}-{seed}", scenario.name) } else { scenario.name.into() };
     let directory = args.output.join(&name);
-    let has_log = scenario.upgrades_from != Some(Release::Plain) && !is_plain(args);
+    let has_log = !scenario.begins_plain() && !is_plain(args);
     let known = known::find(scenario.name, has_log).filter(|_| !args.strict);
     // A write counts as lost only when the last replica has given it up, so a known loss needs the whole wait.
     let may_differ = known.is_some_and(|it| it.lists(Anomaly::Differing) && !it.always.contains(&Anomaly::Lost));

@@ -20,7 +20,7 @@ pub struct Args {
     /// Only these steps, of either tier
     #[arg(value_parser = step_names())]
     steps: Vec<String>,
-    /// All steps: also older kernels, the chart, packages, applications, older upgrades, new seeds and the release build
+    /// All steps: also older kernels, the chart, packages, applications, new seeds and the release build
     #[arg(long, conflicts_with = "steps")]
     full: bool,
     /// Print the chosen steps with their commands instead of running them

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use crate::setup::{system, unpacked};
 use crate::{build, children, setup, shell};
 
-#[derive(clap::Args, Clone)]
+#[derive(clap::Args)]
 #[command(disable_help_flag = true)]
 pub struct Args {
     /// See `cargo xtask faults --help`; or `check FILE`, to check a saved history again

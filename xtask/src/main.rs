@@ -66,8 +66,8 @@ enum Task {
     Sim(sim::Args),
     /// Run real clusters under faults, and check what their clients saw
     Faults(faults::Args),
-    /// Upgrade a cluster from an earlier release, node by node, under a checked load
-    Upgrade(upgrade::Args),
+    /// Upgrade a cluster from the last release, node by node, under a checked load
+    Upgrade(faults::Args),
     /// Install the Helm chart on a real control plane, and change it under a checked load
     Chart(faults::Args),
     /// Run the parsers on random input

@@ -1,4 +1,4 @@
-//! `cargo xtask upgrade`: builds earlier releases from the git history, and upgrades clusters from them node by node
+//! `cargo xtask upgrade`: builds the last release from the git history, and upgrades clusters from it node by node
 //! under a checked load. The scenarios and the options are those of `faults`.
 
 use std::path::{Path, PathBuf};
@@ -8,49 +8,16 @@ use anyhow::{Context, Result};
 
 use crate::{faults, shell};
 
-/// The commits of the releases, newest first, each with the option of the fault suite that takes its daemon.
-const RELEASES: &[(&str, &str)] = &[
-    ("4144685a", "--previous"),
-    ("e0eb0cac", "--previous"),
-    ("e4cfc3c5", "--previous"),
-    ("fac568f", "--previous-plain"),
-];
+/// The commit of the last release.
+const LAST_RELEASE: &str = "4144685a";
 
-#[derive(clap::Args)]
-#[command(disable_help_flag = true)]
-#[group(skip)]
-pub struct Args {
-    /// The commit of a release, `previous` for the newest one, `older` for the others, or `all`
-    #[arg(long, default_value = "previous")]
-    from: String,
-    #[command(flatten)]
-    suite: faults::Args,
-}
-
-pub fn run(args: Args) -> Result<()> {
-    if args.suite.has_any(&["--previous", "--previous-plain", "--help", "-h"]) {
-        return faults::run(args.suite);
+pub fn run(mut suite: faults::Args) -> Result<()> {
+    if !suite.has_any(&["--previous", "--help", "-h"]) {
+        suite.default_to("--previous", || release(LAST_RELEASE))?;
+        // A run deletes the files of the last one in its directory, and those of `faults` must stay.
+        suite.default_to("--output", || Ok(shell::target().join("faults").join(LAST_RELEASE)))?;
     }
-    shell::all(chosen(&args.from)?.iter().map(|(commit, option)| {
-        println!("upgrades from {commit}");
-        let mut suite = args.suite.clone();
-        suite.default_to(option, || release(commit))?;
-        // Several releases have the same scenarios, and a run deletes the files of the last one.
-        suite.default_to("--output", || Ok(shell::target().join("faults").join(commit)))?;
-        faults::run(suite)
-    }))
-}
-
-fn chosen(from: &str) -> Result<&'static [(&'static str, &'static str)]> {
-    match from {
-        "all" => Ok(RELEASES),
-        "previous" => Ok(&RELEASES[..1]),
-        "older" => Ok(&RELEASES[1..]),
-        _ => RELEASES.iter().find(|(commit, _)| *commit == from).map(std::slice::from_ref).with_context(|| {
-            let commits: Vec<_> = RELEASES.iter().map(|(commit, _)| *commit).collect();
-            format!("--from takes all, previous, older, {}", commits.join(", "))
-        }),
-    }
+    faults::run(suite)
 }
 
 /// Returns the daemon of a commit. A release never changes and takes minutes to build, so all checkouts of a user share it.
@@ -101,13 +68,6 @@ fn build(source: &Path) -> Result<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_two_tiers_cover_every_release() {
-        assert_eq!([chosen("previous").unwrap(), chosen("older").unwrap()].concat(), chosen("all").unwrap());
-        assert_eq!(chosen("fac568f").unwrap(), [("fac568f", "--previous-plain")]);
-        assert!(chosen("main").is_err());
-    }
 
     #[test]
     fn a_kept_program_runs_and_leaves_no_other_file() {

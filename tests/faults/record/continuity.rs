@@ -16,7 +16,7 @@ use crate::process::{CONDITION_TIMEOUT, wait_for};
 const REBUILDS: &str = "dynomite_log_rebuilds_total";
 const VERSION: &str = "dynomite_log_version";
 const VERSION_MAX: &str = "dynomite_log_version_max";
-/// Every log begins with this version. A release without the two metrics above reads no other one.
+/// Every log begins with this version.
 pub const OLDEST_VERSION: u64 = 7;
 /// A node writes these words when it leaves the log or starts without it, and when it gives up its datastore's keys.
 const WORDS: [&str; 2] = ["plain replication", "rebuilt"];
@@ -79,27 +79,15 @@ impl Recorder<'_> {
         Ok(())
     }
 
-    /// This also shows that `check_kept_log` would notice a node that leaves the log.
-    pub(super) fn check_left_log(&mut self) -> Result<()> {
-        for (host, baseline) in std::mem::take(&mut self.baselines).into_iter().enumerate() {
-            let has_signs = || baseline.breaks(&self.hosts[host]).is_ok_and(|signs| signs.len() > 1);
-            if !wait_for(has_signs) {
-                let signs = baseline.breaks(&self.hosts[host])?;
-                self.record(Event::Unavailable(format!("node {host} does not delete its log and say so: {signs:?}")));
-            }
-        }
-        Ok(())
-    }
-
-    /// Waits until a new cluster of an earlier release uses that release's newest version, as one in production does.
+    /// Waits until a new cluster of the last release uses that release's newest version, as one in production does.
     pub(super) fn learn_previous_version(&mut self) -> Result<()> {
         let has_report = |host: &Host| host.metric("dynomite_log_has_leader") == Some(1);
         ensure!(wait_for(|| has_report(&self.hosts[0])), "the new cluster has no log");
-        if let Some(version) = self.hosts[0].metric(VERSION_MAX) {
-            let is_used = || self.ring.members.iter().all(|host| self.hosts[*host].metric(VERSION) == Some(version));
-            ensure!(wait_for(is_used), "the new cluster does not use version {version} of the log");
-            self.previous_version = version;
-        }
+        let version =
+            self.hosts[0].metric(VERSION_MAX).with_context(|| format!("a node has no metric {VERSION_MAX}"))?;
+        let is_used = || self.ring.members.iter().all(|host| self.hosts[*host].metric(VERSION) == Some(version));
+        ensure!(wait_for(is_used), "the new cluster does not use version {version} of the log");
+        self.previous_version = version;
         Ok(())
     }
 

@@ -55,8 +55,7 @@ pub const STEPS: &[Step] = &[
     step("new-seeds", Full, NewSeeds(LOG_SEEDS)),
     // The remaining steps leave the processors idle for much of their time.
     step("faults", Short, Xtask(&["faults --sample", "faults --option replication=plain racing-writes no-fault"])),
-    step("upgrade", Short, Xtask(&["upgrade --from previous"])),
-    step("older-upgrades", Full, Xtask(&["upgrade --from older"])),
+    step("upgrade", Short, Xtask(&["upgrade"])),
     // The sample leaves out RQ, which takes long, and the variants of Celery and Django.
     step("apps", Full, Xtask(&["apps bullmq celery-db1 django-redis semaphore socket.io cache sentinel"])),
     step("fuzz", Full, Xtask(&["fuzz --quick"])),
