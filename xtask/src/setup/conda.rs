@@ -55,7 +55,7 @@ fn has_version(program: &str, arguments: &[&str], least: &[u32]) -> bool {
 fn put_on_path(name: &str, packages: &[&str], programs: &[&str]) -> Result<()> {
     let directory = install(name, packages)?.join("bin");
     for program in programs {
-        write_launcher(&shell::launchers().join(program), &format!("exec {}", quoted(&directory.join(program))))?;
+        write_launcher(&shell::launchers().join(program), &format!("exec {}", quoted(directory.join(program))))?;
     }
     Ok(())
 }

@@ -32,7 +32,7 @@ pub fn newer_memcached() -> Result<PathBuf> {
             let place = install_once("memcached", &versions, unpack)
                 .context("install memcached 1.6.27 or later, which cannot be unpacked")?;
             let [loader, libraries, program] =
-                ["memcached", &libraries(), "usr/bin/memcached"].map(|path| quoted(&place.join(path)));
+                ["memcached", &libraries(), "usr/bin/memcached"].map(|path| quoted(place.join(path)));
             format!("{loader} --library-path {libraries} {program}")
         }
     };

@@ -91,7 +91,7 @@ impl Tool {
         let mut head = format!("export LD_LIBRARY_PATH={}\n", quoted(&library_path(&root)?));
         for (name, path) in self.variables {
             if root.join(path).exists() {
-                head += &format!("export {name}={}\n", quoted(&root.join(path)));
+                head += &format!("export {name}={}\n", quoted(root.join(path)));
             }
         }
         for program in self.programs {
