@@ -11,7 +11,7 @@ use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
 use super::api;
-use super::codes::{ErrorCode, legacy};
+use super::codes::ErrorCode;
 use super::request::encoded;
 use super::routes::{Effect, HttpRoute, Parameter, ROUTES};
 
@@ -188,7 +188,7 @@ pub async fn change_with_code(
     }
     let why = refusal(&answer);
     let reply: api::ErrorReply = serde_json::from_str(&answer.text()).unwrap_or_default();
-    Err((reply.code.unwrap_or_else(|| legacy::error(&why)), why))
+    Err((reply.code.unwrap_or_default(), why))
 }
 
 /// Returns why a node has refused a request.

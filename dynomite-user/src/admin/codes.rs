@@ -1,7 +1,4 @@
 //! The codes by which commands decide. Each stands beside a sentence, which is only for people and may change.
-//! `legacy` derives the codes from the sentences of earlier releases.
-
-pub mod legacy;
 
 use serde::{Deserialize, Serialize};
 

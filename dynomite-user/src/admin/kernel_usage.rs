@@ -36,7 +36,7 @@ impl KernelUsage {
     }
 }
 
-/// Returns the text for `/v1/kernel`. The usage is last, where a terminal still shows it. Earlier releases report none.
+/// Returns the text for `/v1/kernel`. The usage is last, where a terminal still shows it.
 pub fn readable(document: &str) -> String {
     let mut fields: Map<String, Value> = serde_json::from_str(document).unwrap_or_default();
     let Some(Ok(usage)) = fields.shift_remove("usage").map(serde_json::from_value::<KernelUsage>) else {

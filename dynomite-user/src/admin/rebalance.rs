@@ -194,7 +194,7 @@ impl<'a> Run<'a> {
             let saving = members.iter().find(|one| one.report.as_ref().is_some_and(|report| report.figures.is_saving));
             let obstacle = obstacle.or_else(|| Some(format!("the datastore of {} saves its keys", saving?.address())));
             let job = jobs(members).find(|(_, job)| JOBS.contains(&&*job.name) && job.is_unfinished());
-            // Earlier releases show no job for the copies of the log.
+            // The log also copies keys outside of a job, for example after an outage.
             let copied = members.iter().filter_map(log_of).map(|log| log.keys_copied).sum::<u64>();
             let drains = members.iter().flat_map(|member| &member.report).any(|report| report.server.awaits_clients);
             if std::mem::replace(&mut copied_before, copied) != copied || drains || saving.is_some() {

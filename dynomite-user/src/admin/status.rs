@@ -16,7 +16,6 @@ use tokio::task::JoinSet;
 use self::figures::Figures;
 pub use self::members::{MemberRow, NodeReport, ranges, ring_keys};
 pub use self::units::{bytes, duration};
-use super::codes::legacy;
 use super::{api, check, client};
 
 /// Requests are counted for this time.
@@ -193,10 +192,10 @@ async fn report(host: &str, port: u16, address: &str, counts_requests: bool) -> 
 
 /// `None`: no node answers at this address, or it is a C node.
 pub async fn server(host: &str, port: u16) -> Option<api::Server> {
-    document(host, port, "/v1/server").await.map(legacy::complete)
+    document(host, port, "/v1/server").await
 }
 
-/// `None`: the node does not have it, as earlier releases and C nodes.
+/// `None`: the node does not have it, as C nodes.
 pub async fn document<T: serde::de::DeserializeOwned>(host: &str, port: u16, path: &str) -> Option<T> {
     serde_json::from_str(&get(host, port, path).await.ok()?).ok()
 }

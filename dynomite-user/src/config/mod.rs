@@ -52,7 +52,7 @@ pub use value::{
 /// The configuration of the node that the package or the image runs.
 pub const INSTALLED_FILE: &str = "/etc/dynomite/dynomite.yml";
 
-/// Begins the line by which `init` names each file that it writes. It is a comment, so that earlier releases read the file.
+/// Begins the line by which `init` names each file that it writes. It is a comment.
 pub const INSTALLATION: &str = "# installation ";
 
 /// The configuration of one node (a pool). The fields have the names of the options, which `options` describes.

@@ -6,7 +6,7 @@ use dynomite_ring::Topology;
 
 /// The oldest one is forgotten first.
 const FORMER_MAX: usize = 256;
-/// Begins a line of the members file. Earlier releases take it for a comment.
+/// Begins a line of the members file.
 const MARK: &str = "# former ";
 
 #[derive(Clone, Default)]

@@ -43,8 +43,7 @@ const VARIABLE: &str = "DYNOMITE_HANDOVER";
 const DETACHED: &str = "DYNOMITE_START";
 /// Linux allows 253 in one message.
 const SOCKETS_PER_MESSAGE: usize = 128;
-/// Ends the list of sockets, and carries the links of the guard. They have no message of their own because earlier
-/// releases take any unknown number for the end; such a successor closes the links.
+/// Ends the list of sockets, and carries the links of the guard.
 const END: u8 = 0;
 const _: () = assert!(dynomite_common::limits::INTERFACES_MAX as usize <= SOCKETS_PER_MESSAGE);
 /// Not a listening socket, but one that leads to a process that the old one has replaced.

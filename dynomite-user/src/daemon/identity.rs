@@ -1,7 +1,6 @@
 //! Gives `state::identity` the node's configuration, and keeps its `ClusterId` in a file.
 //! Owns: that file. Its second line says since when the node has had its configuration, so that a restart does not
-//! make it lose a tie (`identity::refusals`). A third line has `Config::installation`, and the last one is the mark of
-//! `log::staleness`.
+//! make it lose a tie (`identity::refusals`). A third line has `Config::installation`.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -13,7 +12,6 @@ use dynomite_protocol::Protocol;
 use dynomite_state::{ClusterId, Holders, NodeProfile, Verifier};
 use tokio::sync::Notify;
 
-use super::log::staleness;
 use super::{holders_file, state_file};
 use crate::config::{Config, Replication, advertise};
 
@@ -22,11 +20,6 @@ const PREFIX: &str = "identity";
 /// Returns true if the node has been a member of a cluster, as far as its files show.
 pub fn is_saved(config: &Config) -> bool {
     state_file::path_of_rack(config, PREFIX).is_some_and(|path| path.exists())
-}
-
-/// Returns the text of the file, or `None` if the file is missing or damaged.
-pub fn saved_text(config: &Config) -> Option<String> {
-    state_file::load(&state_file::path_of_rack(config, PREFIX)?, |_| false).ok()?
 }
 
 /// Returns true if the node has been a member, and `init` has not written its configuration anew since then.
@@ -41,7 +34,6 @@ pub fn load(config: &Config, has_seed_provider: bool) -> Arc<Verifier> {
     let path = state_file::path_of_rack(config, PREFIX);
     let mut profile = NodeProfile {
         cluster_name: config.cluster_name.clone(),
-        // A release that does not know the prefixes compares this text, and so refuses the node.
         hash: match &config.partitioner.prefixes[..] {
             [] => config.partitioner.hash.name().to_owned(),
             prefixes => format!("{} with hash_prefixes {}", config.partitioner.hash.name(), prefixes.join(", ")),
@@ -100,9 +92,7 @@ pub async fn keep_saved(config: Config, verifier: Arc<Verifier>, restored: Optio
         let (cluster_id, file) = (verifier.cluster_id(), path.clone());
         if !cluster_id.is_new() {
             let text = format!("{cluster_id}\n{since}\n{installation}");
-            let config = config.clone();
-            let save =
-                move || state_file::save(&file, &(text + &staleness::identity_mark(&config).unwrap_or_default()));
+            let save = move || state_file::save(&file, &text);
             let Ok(saved) = tokio::task::spawn_blocking(save).await else { return };
             if let (Err(error), false) = (&saved, has_failed) {
                 tracing::warn!("the identity of the cluster is not saved in {}: {error}", path.display());

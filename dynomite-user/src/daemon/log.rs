@@ -10,7 +10,6 @@ pub mod resolution;
 mod saved_scripts;
 mod shown;
 mod snapshots;
-pub mod staleness;
 
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, channel};
@@ -59,7 +58,7 @@ pub fn has_files(config: &Config) -> bool {
     state_file::path(config, "log").is_some_and(|path| path.exists())
 }
 
-/// A note is an empty file in the log's directory, which earlier releases ignore.
+/// A note is an empty file in the log's directory.
 fn note_path(config: &Config, note: Note) -> Option<PathBuf> {
     Some(state_file::path(config, "log")?.join(match note {
         Note::ClustersLog => "all-members",

@@ -46,7 +46,7 @@ pub struct Process {
     pub notifier: Arc<Notifier>,
     /// `None`: the configuration stays as it is.
     pub service: Option<Arc<Reloader>>,
-    /// Copies of the control thread's listeners. That of the stats port comes last, because earlier releases take only the last.
+    /// Copies of the control thread's listeners.
     pub control_sockets: Vec<OwnedFd>,
     /// Its data would be lost.
     pub has_embedded_datastore: bool,

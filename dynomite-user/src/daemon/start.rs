@@ -23,7 +23,7 @@ use super::handover::predecessors::{PredecessorEvent, PredecessorLinks};
 use super::healing::HealerThread;
 use super::healing::file::HintFile;
 use super::kernel::Kernel;
-use super::log::{LogStart, LogThread, staleness};
+use super::log::{LogStart, LogThread};
 use super::notify::Notifier;
 use super::seeds::Seeds;
 use super::signals::{ProcessRequest, ProcessRequests};
@@ -91,10 +91,6 @@ pub fn create_components(
     let slow_micros = u64::try_from(config.slow_request_time.as_micros()).unwrap_or(u64::MAX);
     registry.thresholds.set(slow_micros, config.large_request_bytes);
     registry.thresholds.trace(if config.trace_endpoint.is_some() { config.trace_one_in } else { 0 });
-    let is_log_stale = super::identity::saved_text(&config).is_some_and(|text| staleness::is_stale(&config, &text));
-    if is_log_stale && config.replication == Replication::Log {
-        bail!("replication: log: an earlier release has run this node since it had the log; start it once with auto");
-    }
     let hint_file = Arc::new(HintFile::new(config.clone(), control.replication.clone(), registry.control()));
     // A replaced process writes the file until this one serves.
     if takeover.is_none() {
@@ -108,7 +104,6 @@ pub fn create_components(
         has_saved_members: seeds.list == MemberList::Loaded,
         has_log_files: super::log::has_files(&config),
         had_clusters_log: super::log::has_note(&config, Note::ClustersLog),
-        is_log_stale,
     };
     start.begin(&control.replication.mode, &seeds.verifier, &topology, clock.now());
     if config.enable_gossip && options.admin_operation == 0 {

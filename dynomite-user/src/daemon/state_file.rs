@@ -1,8 +1,7 @@
 //! The files in which a node keeps its state, in `state_directory`.
 //! Owns: their names, how they are replaced, and the form of the text files.
 //!
-//! A text file begins with `# <CRC-32 of the rest>` and ends with `# version <number>`. Older releases skip both lines
-//! or check the first one, so a node can be downgraded.
+//! A text file begins with `# <CRC-32 of the rest>` and ends with `# version <number>`.
 //!
 //! A node reports a damaged `identity`, `members` or `ring` file, and asks its peers instead.
 

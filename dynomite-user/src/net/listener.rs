@@ -23,7 +23,7 @@ pub enum ListenerRole {
     Clients = 1,
     TlsClients = 2,
     Peers = 3,
-    /// The stats port and the sentinel port. An unknown role would end the handover to an earlier release.
+    /// The stats port and the sentinel port.
     Stats = 4,
 }
 

@@ -26,8 +26,8 @@ const ANSWER_LATE: Duration = Duration::from_secs(2);
 /// Lines by which the page keys move a list.
 const PAGE: isize = 5;
 
-/// One reply of the node. Earlier releases send no dashboard.
-type Look = (Snapshot, Option<Dashboard>);
+/// One reply of the node.
+type Look = (Snapshot, Dashboard);
 
 /// Shows what `ask` returns, the JSON of `/v1/overview`, until a key ends it.
 pub fn run(ask: impl Fn() -> Result<String, String> + Send + 'static) -> anyhow::Result<()> {
@@ -46,8 +46,8 @@ pub fn run(ask: impl Fn() -> Result<String, String> + Send + 'static) -> anyhow:
 
 fn parse(reply: &str) -> Result<Look, String> {
     let document: serde_json::Value = serde_json::from_str(reply).map_err(|error| error.to_string())?;
-    let dashboard = document.get("health").and_then(|_| Dashboard::deserialize(&document).ok());
-    Ok((Snapshot::of(document).ok_or("the node is older than this program: it has no overview")?, dashboard))
+    let dashboard = Dashboard::deserialize(&document).map_err(|error| error.to_string())?;
+    Ok((Snapshot::of(document).ok_or("the reply is no overview of a node")?, dashboard))
 }
 
 fn follow(terminal: &mut ratatui::DefaultTerminal, history: &mut History, asker: &mut Poller) -> anyhow::Result<()> {

@@ -35,8 +35,7 @@ const LISTS: [Pane; 4] = [Pane::Peers, Pane::Events, Pane::HotKeys, Pane::Reques
 pub struct History {
     pub now: Snapshot,
     pub before: Snapshot,
-    /// `None`: the node is of an earlier release.
-    dashboard: Option<Dashboard>,
+    dashboard: Dashboard,
     /// The last ones, the oldest first: percentiles of a single second would jump.
     recent: VecDeque<Snapshot>,
     /// The first line of each list that is seen, and the number of the list that the keys move.
@@ -67,7 +66,7 @@ impl History {
         if self.before.at == 0 {
             self.before = self.now.clone();
             // The chart starts with the node's own samples, at one column for each second.
-            let past = self.dashboard.iter().flat_map(|dashboard| &dashboard.history.requests);
+            let past = self.dashboard.history.requests.iter();
             let columns = |rate: &f64| std::iter::repeat_n(rate.round() as u64, SAMPLE_PERIOD.as_secs() as usize);
             self.rates = past.flat_map(columns).collect();
             self.rates.drain(..self.rates.len().saturating_sub(RATES_MAX));
@@ -84,11 +83,11 @@ impl History {
     }
 
     fn health(&self) -> Option<&Health> {
-        self.dashboard.as_ref()?.health.as_ref()
+        self.dashboard.health.as_ref()
     }
 
     pub fn awaits_check(&self) -> bool {
-        self.dashboard.is_some() && self.health().is_none()
+        self.health().is_none()
     }
 
     /// The sample since which percentiles are counted.
@@ -285,7 +284,7 @@ fn totals(frame: &mut Frame, area: Rect, history: &History) {
 fn events(frame: &mut Frame, area: Rect, history: &mut History) {
     const AGE_WIDTH: u16 = 10;
     let mut rows = Vec::new();
-    for event in history.dashboard.iter().flat_map(|dashboard| &dashboard.events) {
+    for event in &history.dashboard.events {
         let mut age = format!("{} ago", duration(event.age_seconds as f64));
         for line in wrapped(&event.message, area.width.saturating_sub(AGE_WIDTH + 3)) {
             let row = Row::new([std::mem::take(&mut age), line]);

@@ -1,12 +1,12 @@
-//! State directories after a copy, a power failure, or the run of an earlier release.
+//! State directories after a copy or a power failure.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use dynomite_tests::site::run;
-use dynomite_tests::{Cluster, Shape, Value, until};
+use dynomite_tests::{Cluster, Shape, Value};
 
 use super::log_rings::at_quorum;
 
@@ -51,13 +51,6 @@ fn assert_resumes(cluster: &mut Cluster, count: i64) {
     run(&cluster.members[0].node.write_configuration(), "admin check --wait", 0);
 }
 
-/// Every earlier release does this at its start.
-fn rewrite_hints(directory: &Path) {
-    for path in entries(directory, "hints-") {
-        fs::write(path, "dynomite hints 1\n").unwrap();
-    }
-}
-
 #[test]
 fn the_times_of_the_files_do_not_matter() {
     for replication in ["auto", "log"] {
@@ -68,31 +61,6 @@ fn the_times_of_the_files_do_not_matter() {
             File::open(path).unwrap().set_modified(SystemTime::now() + Duration::from_secs(5)).unwrap();
         }
         assert_resumes(&mut cluster, 1);
-    }
-}
-
-#[test]
-fn a_log_is_given_up_only_after_a_release_without_a_log_has_run() {
-    let directory = tempfile::tempdir().unwrap();
-    let Some(mut cluster) = start("auto", directory.path()) else { return };
-    stop(&mut cluster);
-    rewrite_hints(directory.path());
-    // A release with a log also rewrites the identity file, with the two lines that it knows.
-    for path in entries(directory.path(), "identity-") {
-        let old = fs::read_to_string(&path).unwrap();
-        let text = old.split_inclusive('\n').skip(1).take(2).collect::<String>() + "# version 2\n";
-        fs::write(path, format!("# {:08x}\n{text}", crc32fast::hash(text.as_bytes()))).unwrap();
-    }
-    assert_resumes(&mut cluster, 1);
-
-    stop(&mut cluster);
-    rewrite_hints(directory.path());
-    for member in &mut cluster.members {
-        member.node.launch();
-    }
-    for member in &cluster.members {
-        until("the node has left the log", || member.node.log().contains("an earlier release has run this node"));
-        member.node.until_ready();
     }
 }
 

@@ -193,7 +193,7 @@ impl World {
             }
         }
         for number in &order {
-            self.modes().hosts[*number].setup = if is_upgrade { Setup::EarlierRelease } else { Setup::Auto };
+            self.modes().hosts[*number].setup = if is_upgrade { Setup::WithoutLog } else { Setup::Auto };
         }
         if !is_upgrade {
             self.plan_fault();
@@ -248,11 +248,10 @@ impl World {
 
     fn leave_and_return(&mut self) -> Result<(), String> {
         let number = self.random.below(self.members.len());
-        let setup = self.random.pick(&[Setup::Plain, Setup::Plain, Setup::EarlierRelease]);
         self.plan_fault();
         self.run_for_up_to(1000)?;
         self.modes().must_keep_log = false;
-        self.restart(number, setup)?;
+        self.restart(number, Setup::Plain)?;
         if self.random.one_in(4) {
             // The fault may still be in force, so some nodes may never see the plain one.
             self.run_for_up_to(2000)?;

@@ -9,8 +9,6 @@ use dynomite_mode::Note;
 pub struct Disk {
     /// The node has `state_directory`.
     pub is_kept: bool,
-    /// An earlier release has run the node since the log was last open.
-    pub is_stale: bool,
     pub notes: BTreeSet<Note>,
     /// The files of each shard. `None`: the directory does not exist.
     shards: Option<BTreeMap<u64, Vec<Vec<u8>>>>,
@@ -18,7 +16,7 @@ pub struct Disk {
 
 impl Disk {
     pub fn new(is_kept: bool) -> Disk {
-        Disk { is_kept, is_stale: false, notes: BTreeSet::new(), shards: None }
+        Disk { is_kept, notes: BTreeSet::new(), shards: None }
     }
 
     pub fn has_files(&self) -> bool {

@@ -25,8 +25,6 @@ pub struct Start {
     pub has_log_files: bool,
     /// The files have `Note::ClustersLog`.
     pub had_clusters_log: bool,
-    /// An earlier release has run the node since the log was last open.
-    pub is_log_stale: bool,
 }
 
 impl Start {
@@ -34,14 +32,9 @@ impl Start {
     pub fn begin(self, mode: &Mode, verifier: &Verifier, topology: &Topology, now: Moment) {
         if self.may_have_log(topology) {
             mode.begin_to_choose(self.configured == Configured::Log, now);
-            let is_clusters = self.had_clusters_log || self.is_log_stale;
-            verifier.announce(Replicates::Undecided, if is_clusters { Basis::Cluster } else { Basis::Guess });
-            let objections = [
-                (self.configured == Configured::Plain, "this node has replication: plain"),
-                (self.is_log_stale, "an earlier release has run this node since it had the log"),
-            ];
-            for (_, why) in objections.into_iter().filter(|(applies, _)| *applies) {
-                mode.object(|| why.to_owned(), now);
+            verifier.announce(Replicates::Undecided, if self.had_clusters_log { Basis::Cluster } else { Basis::Guess });
+            if self.configured == Configured::Plain {
+                mode.object(|| "this node has replication: plain".to_owned(), now);
             }
         } else if self.configured == Configured::Auto {
             verifier.announce(Replicates::PlainForNow, Basis::Own);

@@ -59,7 +59,7 @@ impl Database {
         runs.map(|run| (Database::of_name(run[0]).0, run.iter().map(|name| Database::of_name(name).1).collect()))
     }
 
-    /// Returns the form in which another node gets a request for this database. A node of an earlier release refuses it.
+    /// Returns the form in which another node gets a request for this database.
     #[inline]
     pub fn for_peer(self, frame: &[u8]) -> Cow<'_, [u8]> {
         if self.is_first() {

@@ -130,13 +130,13 @@ impl Conversation {
         Ok(used.chain([Database::FIRST]).collect())
     }
 
-    /// Returns those of them that can be read. A node of an earlier release, or one that serves fewer, refuses the others.
+    /// Returns those of them that can be read. A node that serves fewer refuses the others.
     pub(crate) fn readable_of(&mut self, served: Databases) -> io::Result<BTreeSet<Database>> {
         let mut readable = BTreeSet::from([Database::FIRST]);
         for database in self.used_of(served)?.into_iter().filter(|database| !database.is_first()) {
             match self.within(database, |node| node.ask(&["DBSIZE"])) {
                 Ok(_) => readable.extend([database]),
-                Err(error) if ["unknown command", NOT_SERVED].iter().any(|text| error.to_string().contains(text)) => {}
+                Err(error) if error.to_string().contains(NOT_SERVED) => {}
                 Err(error) => return Err(error),
             }
         }

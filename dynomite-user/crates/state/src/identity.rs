@@ -4,7 +4,7 @@
 //! `refusals` decides whether the cluster refuses this node. `removals` has the members that an operator has removed,
 //! and `holders` recognizes those that were replaced.
 //!
-//! 1. The caller marks its first message with `VERSION_HELLO`. C nodes and older releases ignore the mark, and the link
+//! 1. The caller marks its first message with `VERSION_HELLO`. C nodes ignore the mark, and the link
 //!    to them is used unverified.
 //! 2. The callee sends its `Hello` before it replies.
 //! 3. The caller sends its own `Hello`, with the node that it expects at this address.
@@ -353,7 +353,7 @@ impl VerifierState {
             place,
             cluster_id: self.cluster_id.clone(),
             members,
-            removals: Some(self.removals.clone()),
+            removals: self.removals.clone(),
             holders: (self.tenure != Tenure::New).then(|| self.holders.clone()),
             is_resolving: self.resolutions > 0,
             expects: None,

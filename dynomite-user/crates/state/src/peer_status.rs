@@ -48,8 +48,6 @@ pub struct PeerStatus {
     was_lost: AtomicBool,
     /// Number of connections on which the peer has identified itself as one of our nodes.
     pub links_ours: AtomicU32,
-    /// Whether it takes part in healing; `None`: it was not asked since it came up.
-    knows_hints: Mutex<Option<bool>>,
     /// The newest link is in plaintext.
     is_plain: AtomicBool,
     /// When it was first unreachable, in the units of `Moment`; 0: never.
@@ -125,7 +123,6 @@ impl PeerStatus {
             is_expected: AtomicBool::new(false),
             was_lost: AtomicBool::new(false),
             links_ours: AtomicU32::new(0),
-            knows_hints: Mutex::default(),
             is_plain: AtomicBool::new(false),
             missed_at: AtomicU64::new(0),
             first_try: AtomicU8::new(FirstAttempt::NotPlanned as u8),
@@ -163,10 +160,6 @@ impl PeerStatus {
         // Other workers use the peer as soon as they see the first link, and must know its version by then.
         self.links_ours.fetch_add(u32::from(is_ours), Ordering::Relaxed);
         let was_down = self.links_up.fetch_add(1, Ordering::Release) == 0;
-        if was_down {
-            // It may run another release now.
-            *lock(&self.knows_hints) = None;
-        }
         self.disowns.store(false, Ordering::Relaxed);
         self.has_ever_rejected.store(false, Ordering::Relaxed);
         let is_first = was_down && self.condition.is_unknown();
@@ -378,15 +371,7 @@ impl PeerStatus {
             is_up: self.is_up(),
             has_links: self.has_links(),
             is_normal: self.state().is_complete() && !self.is_behind(),
-            is_c: self.is_c() || self.has_links() && *lock(&self.knows_hints) == Some(false),
-        }
-    }
-
-    /// Finds out once whether the peer takes part in healing. `ask` returns `None` if it got no answer.
-    pub fn learn_knows_hints(&self, ask: impl FnOnce() -> Option<bool>) {
-        if lock(&self.knows_hints).is_none() {
-            let knows_hints = ask();
-            *lock(&self.knows_hints) = knows_hints;
+            is_c: self.is_c(),
         }
     }
 

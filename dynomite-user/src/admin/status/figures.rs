@@ -7,7 +7,7 @@ use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::admin::api::{Comparison, Healing, LogStatus, Progress};
-use crate::admin::codes::{LinkCode, LogCode, legacy};
+use crate::admin::codes::{LinkCode, LogCode};
 use crate::admin::key_names;
 
 /// The part of `/info` that is shown.
@@ -20,7 +20,7 @@ pub struct Figures {
     pub writes: u64,
     /// `None`: the node does not say.
     pub is_datastore_up: Option<bool>,
-    /// A copy of plain replication. Earlier releases have no `Server::progress`.
+    /// A copy of plain replication.
     pub filling: Option<Progress>,
     /// Requests that the kernel has answered. `None`: the fast path is off.
     pub by_kernel: Option<u64>,
@@ -77,7 +77,7 @@ impl Figures {
         let mismatches = membership.filter_map(|(name, why)| {
             let (peer, why) = (name.strip_prefix("mismatch_")?, why.as_str()?);
             let code = LinkCode::deserialize(&info["membership"][format!("refusal_code_{peer}")]);
-            Some((peer.to_owned(), (code.unwrap_or_else(|_| legacy::link(why)), why.to_owned())))
+            Some((peer.to_owned(), (code.unwrap_or_default(), why.to_owned())))
         });
         Some(Figures {
             version: info.get("version")?.as_str()?.to_owned(),
@@ -146,7 +146,7 @@ impl LogStatus {
         let log = info.get("log")?;
         let [state, leader, awaited, diverged_from] = ["state", "leader", "awaited", "diverged_from"]
             .map(|name| log[name].as_str().unwrap_or_default().to_owned());
-        let state_code = LogCode::deserialize(&log["state_code"]).unwrap_or_else(|_| legacy::log(&state));
+        let state_code = LogCode::deserialize(&log["state_code"]).unwrap_or_default();
         let full = log["full"] == 1;
         let state = if full { format!("{state}, but the log is FULL") } else { state };
         let [bytes, conflicts, images, keys_copied, keys_refused, keys_in_doubt] =
@@ -193,13 +193,9 @@ mod tests {
 
     #[test]
     fn a_full_log_keeps_the_code_of_its_state() {
-        for log in [
-            serde_json::json!({ "full": 1, "state": "any words", "state_code": "disk_failed" }),
-            serde_json::json!({ "full": 1, "state": "the log's file cannot be written" }),
-        ] {
-            let log = LogStatus::of(&serde_json::json!({ "log": log })).unwrap();
-            assert_eq!((log.state_code, log.full), (LogCode::DiskFailed, true));
-        }
+        let log = serde_json::json!({ "full": 1, "state": "any words", "state_code": "disk_failed" });
+        let log = LogStatus::of(&serde_json::json!({ "log": log })).unwrap();
+        assert_eq!((log.state_code, log.full), (LogCode::DiskFailed, true));
     }
 
     #[test]

@@ -174,12 +174,7 @@ impl MemberRow {
     }
 
     pub fn progress(&self) -> Option<&api::Progress> {
-        let report = self.report.as_ref()?;
-        let has_log = report.figures.log.as_ref().is_some_and(|log| log.enabled);
-        match &report.server.progress {
-            None if !has_log => report.figures.filling.as_ref(),
-            progress => progress.as_ref(),
-        }
+        self.report.as_ref()?.server.progress.as_ref()
     }
 
     /// Returns true if a copy to its datastore advances.

@@ -283,7 +283,13 @@ mod tests {
         });
         members[1].report = Some(NodeReport {
             state: "WRITES_ONLY".into(),
-            figures: Figures { uptime_secs: 61, is_datastore_up: Some(false), filling: Some(filling), ..figures },
+            figures: Figures {
+                uptime_secs: 61,
+                is_datastore_up: Some(false),
+                filling: Some(filling.clone()),
+                ..figures
+            },
+            server: api::Server { progress: Some(filling), ..api::Server::default() },
             ..NodeReport::default()
         });
         add_lags(&mut members);

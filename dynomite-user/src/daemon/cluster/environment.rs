@@ -15,8 +15,8 @@ use dynomite_proxy::connection::peers::member;
 use dynomite_replication::{
     ClusterEnvironment, Conversation, Environment, HealingSettings, MemberSettings, OwnMembership,
 };
-use dynomite_ring::{Node, NodeState, PeerId, Place, Token, Topology};
-use dynomite_state::{Handshake, HintsCall, LinkPurpose, PeerStatus, ReplicationState, Verifier};
+use dynomite_ring::{Node, NodeState, PeerId, Token, Topology};
+use dynomite_state::{Handshake, LinkPurpose, PeerStatus, ReplicationState, Verifier};
 use dynomite_tls::ToMember;
 
 use super::Cluster;
@@ -29,13 +29,6 @@ use crate::log_writer::Command;
 /// Nodes that are called at the same time.
 const CALLS_MAX: usize = 64;
 const C_CONNECT_TIME: Duration = Duration::from_secs(2);
-
-/// Asks a node a harmless question about hints. Release 091a0e6 does not know the command. `None`: the node did not answer.
-fn knows_hints(node: &mut Conversation) -> Option<bool> {
-    let nowhere = Place { datacenter: "-".to_owned(), rack: "-".to_owned(), token: Token(0) };
-    node.send(&HintsCall::Confirmed.encode(&nowhere)).ok()?;
-    Some(!node.receive_frame().ok()?.starts_with(b"-ERR unknown command"))
-}
 
 impl Cluster {
     pub(in crate::daemon) fn callee(&self, node: Node) -> Callee {
@@ -88,14 +81,7 @@ impl Environment for Cluster {
             std::thread::scope(|scope| {
                 let call = |(id, node): &(PeerId, &Node)| {
                     let (callee, is_near) = (self.callee(Node::clone(node)), topology.is_near(*id));
-                    let peer = self.status(node).filter(|_| self.settings.has_redis);
-                    scope.spawn(move || {
-                        let mut conversation = conversation::with_node(&callee, is_near)?;
-                        if let Some(peer) = peer.filter(|_| !conversation.is_c()) {
-                            peer.learn_knows_hints(|| knows_hints(&mut conversation));
-                        }
-                        Ok(conversation)
-                    })
+                    scope.spawn(move || conversation::with_node(&callee, is_near))
                 };
                 let calls: Vec<_> = some.iter().map(call).collect();
                 let join = |call: std::thread::ScopedJoinHandle<'_, _>| {

@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 
 use dynomite_base::{Stat, Stats, lock};
 use dynomite_protocol::Protocol;
-use dynomite_state::hints::hint_log;
+use dynomite_ring::Place;
+use dynomite_state::hints::hint_log::{self, HintRecord};
 use dynomite_state::{HintLimits, Hints, ReplicationState};
 
 use crate::config::Config;
-use crate::daemon::log::staleness;
 use crate::daemon::state_file;
 
 /// Records are collected for so long, so that this thread does not wake up for each write of a client.
@@ -98,8 +98,7 @@ fn keep(config: &Config, shared: &Arc<ReplicationState>, stats: Arc<Stats>) -> i
         let _ = crate::private_files::create_directory(directory);
     }
     let mut file = Saved::rewrite_file(&path, hints);
-    staleness::keep_fresh(config);
-    let (config, shared) = (config.clone(), shared.clone());
+    let shared = shared.clone();
     let run = move || {
         let mut is_failing = false;
         loop {
@@ -127,13 +126,19 @@ fn keep(config: &Config, shared: &Arc<ReplicationState>, stats: Arc<Stats>) -> i
                     file = Saved::rewrite_file(&path, &shared.hints);
                 }
             }
-            staleness::keep_fresh(&config);
             if is_last {
                 return;
             }
         }
     };
     std::thread::Builder::new().name("hints".to_owned()).spawn(run).map(Some)
+}
+
+/// Returns the first bytes of the file. Its record has no effect, but the last release may give up its log if it finds none.
+fn header() -> Vec<u8> {
+    let mut header = hint_log::MAGIC.to_vec();
+    hint_log::write(&Place::default(), HintRecord::AllHealed, &mut header);
+    header
 }
 
 struct Saved {
@@ -147,7 +152,7 @@ struct Saved {
 impl Saved {
     /// Replaces the file by one with all hints.
     fn rewrite_file(path: &Path, hints: &Hints) -> io::Result<Saved> {
-        let all = [staleness::hints_header(), hints.snapshot()].concat();
+        let all = [header(), hints.snapshot()].concat();
         let file = state_file::replace(path, ".new", &all)?;
         Ok(Saved { path: path.to_owned(), file, bytes: all.len() as u64, synced: Instant::now(), is_synced: true })
     }
@@ -178,7 +183,7 @@ impl Saved {
 
 #[cfg(test)]
 mod tests {
-    use dynomite_ring::{Place, Token};
+    use dynomite_ring::Token;
     use dynomite_state::Missed;
 
     use super::*;

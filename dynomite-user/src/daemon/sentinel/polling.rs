@@ -17,7 +17,7 @@ use crate::daemon::cluster::Cluster;
 use crate::daemon::conversation::with_node;
 
 const POLL_PERIOD: Duration = Duration::from_millis(250);
-/// A node that has never sent a table is asked less often. It may be of an earlier release, or have no sentinel port.
+/// A node that has never sent a table is asked less often. It may be a C node, or have no sentinel port.
 const IDLE_PERIOD: Duration = Duration::from_secs(1);
 /// A starting node waits so long for the first replies.
 const START_TIMEOUT: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ impl Pollers {
 fn spawn(cluster: Arc<Cluster>, address: (String, u16)) -> io::Result<Arc<AtomicBool>> {
     let flag = Arc::new(AtomicBool::new(false));
     let weak_flag = Arc::downgrade(&flag);
-    let mut poller = Poller { cluster, address, conversation: None, is_unsupported: false, last: None };
+    let mut poller = Poller { cluster, address, conversation: None, last: None };
     std::thread::Builder::new().name("sentinel".to_owned()).spawn(move || {
         while let Some(has_asked) = weak_flag.upgrade() {
             poller.poll();
@@ -81,8 +81,6 @@ struct Poller {
     cluster: Arc<Cluster>,
     address: (String, u16),
     conversation: Option<Conversation>,
-    /// The other process does not know the call. It gets PING instead, which fails when an upgrade replaces it.
-    is_unsupported: bool,
     /// The other node's own record in its last reply.
     last: Option<Record>,
 }
@@ -100,8 +98,7 @@ impl Poller {
         }
     }
 
-    fn connect(&mut self) -> io::Result<Conversation> {
-        self.is_unsupported = false;
+    fn connect(&self) -> io::Result<Conversation> {
         let topology = self.cluster.topology();
         let node = topology.find(&self.address.0, self.address.1).and_then(|peer| topology.node(peer));
         with_node(&self.cluster.callee(node.ok_or(io::ErrorKind::NotFound)?.clone()), true)
@@ -111,9 +108,8 @@ impl Poller {
         let mut conversation = self.conversation.take().map_or_else(|| self.connect(), Ok)?;
         let (clock, table) = (self.cluster.clock, &self.cluster.control.sentinels);
         let asked_at = clock.now();
-        conversation.send(&[if self.is_unsupported || conversation.is_c() { "PING" } else { SentinelsCall::NAME }])?;
+        conversation.send(&[if conversation.is_c() { "PING" } else { SentinelsCall::NAME }])?;
         let reply = conversation.receive_frame()?;
-        self.is_unsupported |= reply.starts_with(b"-ERR unknown command");
         if reply.starts_with(b"*") {
             let records = SentinelsCall::parse_reply(Arguments::of(&reply)).ok_or(io::ErrorKind::InvalidData)?;
             self.last = records.first().cloned().or(self.last.take());

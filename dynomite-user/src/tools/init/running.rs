@@ -78,7 +78,7 @@ async fn ask_member(host: String, port: u16, cluster: String) -> Option<Ring> {
 async fn ask(host: &str, port: u16) -> Result<Ring, String> {
     let members = status::ring(host, port).await?;
     let hello = client::ask(host, port, IDENTITY_PATH).await?.good().unwrap_or_default();
-    Ok(Ring { members, removals: Hello::parse(&hello).and_then(|hello| hello.removals).unwrap_or_default() })
+    Ok(Ring { members, removals: Hello::parse(&hello).map_or_default(|hello| hello.removals) })
 }
 
 fn is_same(node: &PlannedNode, member: &MemberRow) -> bool {

@@ -16,12 +16,7 @@ pub fn lines(history: &History, screen: Rect) -> Vec<Line<'static>> {
     let health = match (&history.fault, history.health()) {
         (Some(fault), _) => return vec![banner(&format!("The node does not answer: {fault}"), Color::Red)],
         (None, Some(health)) => health,
-        (None, None) if history.awaits_check() => {
-            return vec![banner("The node is checking the cluster.", Color::Reset)];
-        }
-        (None, None) => {
-            return vec![banner("The node is too old for a check: run `dynomite admin check`.", Color::Reset)];
-        }
+        (None, None) => return vec![banner("The node is checking the cluster.", Color::Reset)],
     };
     let color = match (health.check.healthy, health.check.findings.is_empty()) {
         (false, _) if health.check.count("problem") == 0 && health.check.count("progress") > 0 => Color::Cyan,

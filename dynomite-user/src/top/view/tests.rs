@@ -121,7 +121,6 @@ fn the_first_line_is_green_only_for_a_cluster_without_findings() {
     check(first_look(|_| ()), "NOT healthy", Color::Red);
     check(first_look(|document| document["health"]["check"]["healthy"] = true.into()), "The cluster", Color::Yellow);
     check(first_look(|document| document["health"] = Value::Null), "is checking", Color::Reset);
-    check(first_look(|document| _ = document.as_object_mut().unwrap().remove("health")), "too old", Color::Reset);
 }
 
 #[test]

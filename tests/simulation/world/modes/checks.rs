@@ -15,7 +15,6 @@ use dynomite_tests::resp::Value;
 
 use super::OTHER_KEY;
 use super::clients::Key;
-use super::processes::Setup;
 use crate::faults::Fault;
 use crate::world::World;
 
@@ -176,7 +175,6 @@ impl World {
         match () {
             () if most > *sent => failure("a write is doubled"),
             () if is_right && least == most => Ok(None),
-            () if self.may_be_undelivered(key) && held.iter().any(|(_, value)| key.allows(*value)) => Ok(None),
             // The comparison of a plain cluster leaves a key alone in which no majority agrees.
             () if least < most && (phase == Phase::Log || !self.has_met_crash(key)) => failure("replicas differ"),
             () if is_right && key.has_open_write() || self.may_lose(key) => Ok(Some((least, most))),
@@ -198,13 +196,6 @@ impl World {
         self.has_met(key, |fault| matches!(fault, Fault::Crash { .. }))
             || self.was_cut_off_at_stop(key)
             || key.written.zip(lost_hints_at).is_some_and(|((_, first, _), at)| first < at)
-    }
-
-    /// Returns true if a fault may have kept a write in the log of a node that runs an earlier release now. The other replicas
-    /// lack it until the next upgrade (docs/upgrades.md), and the last check of the run looks at the key again.
-    fn may_be_undelivered(&self, key: &Key) -> bool {
-        let mut hosts = self.modes.iter().flat_map(|modes| &modes.hosts);
-        hosts.any(|host| host.setup == Setup::EarlierRelease) && !key.is_plain && self.has_met(key, |_| true)
     }
 
     /// Returns true if a cut may have kept a write in the memory of a node that has stopped during that cut.

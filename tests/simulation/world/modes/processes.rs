@@ -27,8 +27,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 pub enum Setup {
     Auto,
     Plain,
-    /// It ignores the log's files and its marker.
-    EarlierRelease,
+    /// The program cannot have a log, as before the cluster's first upgrade.
+    WithoutLog,
 }
 
 impl World {
@@ -47,20 +47,18 @@ impl World {
         if others_serve(&topology, |_| true) {
             control.replication.lack(MissingData::Writes);
         }
-        let mut disk = lock(&host.disk);
-        disk.is_stale |= host.setup == Setup::EarlierRelease && disk.has_files();
+        let disk = lock(&host.disk);
         let start = Start {
             configured: match host.setup {
                 Setup::Auto => Configured::Auto,
                 Setup::Plain => Configured::Plain,
-                Setup::EarlierRelease => Configured::Never,
+                Setup::WithoutLog => Configured::Never,
             },
             has_seed_provider: host.trouble.is_some(),
             gossips: false,
             has_saved_members: false,
             has_log_files: disk.has_files(),
             had_clusters_log: disk.notes.contains(&Note::ClustersLog),
-            is_log_stale: disk.is_stale,
         };
         host.start = Some(start);
         start.begin(&control.replication.mode, &control.members.verifier, &topology, self.now);

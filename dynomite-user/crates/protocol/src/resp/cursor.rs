@@ -1,12 +1,11 @@
 //! A SCAN over all owners of a rack, one after the other.
-//! Owns: the cursor that the client sees. It combines the number of a rack, the number of an owner in it, and the
+//! Owns: the cursor that the client sees. It combines the seal of a rack, the number of an owner in it, and the
 //! owner's own cursor.
 //!
 //! The rack and the owner are in the low bits. The cursor of a datastore is below the size of its hash table, so the
 //! combined number stays in the range that clients support.
 //!
 //! A *sealed* cursor names its rack by a hash of the rack's nodes and tokens, so it fits no rack after keys have moved.
-//! Earlier releases find an unknown owner in it, and restart the scan with a cursor that stays unsealed.
 
 use super::arguments::Arguments;
 use super::encode;
@@ -27,7 +26,7 @@ const SEALED: usize = OWNERS_MAX;
 /// The owner to ask next, and its cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cursor {
-    /// Number of the rack, counted from 1; 0 at the start of a scan.
+    /// A part of the rack's seal; 0 at the start of a scan.
     pub place: u8,
     pub owner: usize,
     /// The cursor of the owner.
@@ -92,11 +91,11 @@ impl Cursor {
 
     /// Appends this owner's reply with the next cursor: in the same owner, in the next of `owners`, or 0 at the end.
     /// Other replies, such as errors, are passed on unchanged.
-    pub fn reply(self, reply: &[u8], owners: usize, seal: Option<u32>, out: &mut Vec<u8>) {
+    pub fn reply(self, reply: &[u8], owners: usize, seal: u32, out: &mut Vec<u8>) {
         let Some((inner, rest)) = split_cursor(reply) else { return out.extend_from_slice(reply) };
         let next = Cursor { owner: self.owner + usize::from(inner == 0), inner, ..self };
         let is_end = next.owner >= owners.min(OWNERS_MAX);
-        let next = if is_end { 0 } else { seal.map_or(next, |seal| next.sealed(seal)).packed() };
+        let next = if is_end { 0 } else { next.sealed(seal).packed() };
         write_cursor(next, rest, out);
     }
 }
@@ -153,8 +152,9 @@ mod tests {
             let Decoded::Request { request, .. } = decoder.decode(line.as_bytes(), &Limits::default()) else {
                 panic!()
             };
-            let at = Cursor { place: 7, ..Cursor::read(&request).unwrap() };
-            assert!(asked == 0 || Cursor::read(&request) == Some(at));
+            let (read, seal) = (Cursor::read(&request).unwrap(), 7 << OWNER_BITS | 5);
+            let owner = if asked == 0 { 0 } else { read.owner_in(seal, owners.len()).unwrap() };
+            let at = Cursor { owner, ..read };
             let pages = owners[at.owner];
             let page = pages.iter().position(|(cursor, _)| *cursor == at.inner).unwrap();
             let mut frame = Vec::new();
@@ -168,7 +168,7 @@ mod tests {
             at.reply(
                 format!("*2\r\n${}\r\n{next}\r\n{elements}", next.len()).as_bytes(),
                 owners.len(),
-                None,
+                seal,
                 &mut reply,
             );
             assert!(reply.ends_with(elements.as_bytes()));
@@ -211,7 +211,7 @@ mod tests {
         }
         for reply in ["-ERR invalid cursor\r\n", "*0\r\n", "*-1\r\n", "*2\r\n:1\r\n*0\r\n", "$1\r\n0\r\n", ""] {
             let mut out = Vec::new();
-            Cursor { owner: 1, ..Cursor::START }.reply(reply.as_bytes(), 3, None, &mut out);
+            Cursor { owner: 1, ..Cursor::START }.reply(reply.as_bytes(), 3, 0, &mut out);
             assert_eq!(out, reply.as_bytes());
         }
     }

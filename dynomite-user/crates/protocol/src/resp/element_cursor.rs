@@ -2,7 +2,7 @@
 //! the cursor names the replica that has made it. A step at any other replica starts the scan again.
 //!
 //! The datastore's own cursor stays in the low bits. A datastore ignores the bits beyond the size of its hash table, so the
-//! cursor also works in a script and at a node of an earlier release. It fits the 53 bits of a number in Lua or JavaScript.
+//! cursor also works in a script. It fits the 53 bits of a number in Lua or JavaScript.
 
 use super::cursor::{split_cursor, write_cursor};
 use super::encode;

@@ -18,7 +18,7 @@ use super::removals::Removals;
 pub struct Hello {
     pub profile: NodeProfile,
     pub replicates: Replicates,
-    /// `None`: its release does not say.
+    /// `None`: the node has not announced a mode.
     pub basis: Option<Basis>,
     /// The version of the log that the node uses, or with which it would begin one.
     pub log_version: u8,
@@ -26,9 +26,8 @@ pub struct Hello {
     pub cluster_id: ClusterId,
     /// Some other members of its ring: the marks of their places and addresses.
     pub members: BTreeMap<u32, u32>,
-    /// `None`: its release knows no removals.
-    pub removals: Option<Removals>,
-    /// `None`: the node is new at its place, has no log, or is of an earlier release.
+    pub removals: Removals,
+    /// `None`: the node is new at its place, or has no log.
     pub holders: Option<Holders>,
     /// An operator has just ordered that its keys replace those of diverged replicas.
     pub is_resolving: bool,
@@ -111,7 +110,7 @@ pub enum PlaceCheck {
 
 const CHECKS: [(&str, PlaceCheck); 3] =
     [("none", PlaceCheck::None), ("rack", PlaceCheck::Rack), ("tokens", PlaceCheck::Tokens)];
-/// The version in use follows this text. The first release with the log shares it only with nodes whose text equals its own.
+/// The version in use follows this text.
 const LOG_TEXT: &str = "messages of version ";
 /// So many tokens are named in a log message.
 const TOKENS_SHOWN: usize = 4;
@@ -165,7 +164,7 @@ impl Hello {
             "place": place.json(),
             "cluster_id": cluster_id.to_string(),
             "members": marks_text(members),
-            "removals": removals.as_ref().map(Removals::to_string),
+            "removals": removals.to_string(),
             "holders": holders.as_ref().map(Holders::to_string),
             "is_resolving": is_resolving,
             "expects": expects,
@@ -210,7 +209,7 @@ impl Hello {
             place: NodePlace::parse(&value["place"])?,
             cluster_id: ClusterId::parse(value["cluster_id"].as_str()?)?,
             members: marks_of_text(value["members"].as_str()?)?,
-            removals: value["removals"].as_str().and_then(Removals::parse),
+            removals: value["removals"].as_str().and_then(Removals::parse).unwrap_or_default(),
             holders: value["holders"].as_str().and_then(Holders::parse),
             is_resolving: value["is_resolving"] == true,
             expects: if value["expects"].is_null() { None } else { Some(expectation(&value["expects"])?) },

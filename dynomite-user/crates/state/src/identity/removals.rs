@@ -194,7 +194,10 @@ impl Verifier {
 impl VerifierState {
     /// Takes the list of a node that this one has called at `address`.
     pub(super) fn merge_removals(&mut self, own: &Hello, (theirs, address): (&Hello, &str), is_member: bool) {
-        let Some(removals) = theirs.removals.as_ref().filter(|removals| !removals.is_empty()) else { return };
+        let removals = &theirs.removals;
+        if removals.is_empty() {
+            return;
+        }
         let was_removed = self.removals.refuses(&own.place, &own.profile.address);
         self.removals.merge(removals, false);
         if is_member && !self.removals.refuses(&theirs.place, &theirs.profile.address) {

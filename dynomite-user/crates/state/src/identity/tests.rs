@@ -264,16 +264,6 @@ fn two_sides_that_have_removed_each_other_stay_two_clusters() {
     assert_eq!([&a, &b].map(knows_own_removal), [false; 2]);
 }
 
-#[test]
-fn a_removed_node_of_an_earlier_release_is_not_refused() {
-    let [a, b] = [0, 1].map(of_three);
-    remove(&a, &b);
-    let (verifier, topology, callee) = (a.verifier.clone(), a.topology.clone(), b.topology.own().clone());
-    let handshake = Handshake { verifier, topology, callee, purpose: LinkPurpose::Gossip, now: Moment(0) };
-    let earlier = Hello { removals: None, ..b.verifier.hello(&b.topology) };
-    assert_eq!(handshake.answer(earlier.payload().as_bytes()).1, Ok(()));
-}
-
 /// Starts a node at the place of `b` with the saved holders of another process, or with an empty directory.
 fn in_second_place(host: &str, before: Option<&Process>) -> Process {
     let process = start(&format!("{host}=d/s:1 a=d/r:1"), |profile| profile.cluster_name = Some("one".into()));

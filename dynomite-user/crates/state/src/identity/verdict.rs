@@ -120,10 +120,9 @@ pub(super) fn judge(caller: &Hello, expects: &Expectation, callee: &Hello) -> Re
         let text = format!("{to} is new and may belong to another cluster than {from}: it has reached no seed yet");
         return refuse(MismatchKind::Cluster, text);
     }
-    let mut removals = caller.removals.clone().unwrap_or_default();
-    callee.removals.iter().for_each(|theirs| removals.merge(theirs, true));
-    // A node of a release without removals could never be added again.
-    let is_removed = |one: &Hello| one.removals.is_some() && removals.refuses(&one.place, &one.profile.address);
+    let mut removals = caller.removals.clone();
+    removals.merge(&callee.removals, true);
+    let is_removed = |one: &Hello| removals.refuses(&one.place, &one.profile.address);
     let ends = [(caller, callee, from), (callee, caller, to)];
     if let Some((.., address)) = ends.iter().find(|(one, ..)| is_removed(one)) {
         return refuse(MismatchKind::Removed, format!("{address}{WAS_REMOVED}"));

@@ -3,7 +3,7 @@
 use super::{Gossip, GossipTarget, MemberTable, is_at, is_of};
 
 impl Gossip {
-    /// Returns true if the answer must not be used. A node of an earlier release or of C Dynomite cannot lift its removal, so
+    /// Returns true if the answer must not be used. A node of C Dynomite cannot lift its removal, so
     /// its answer adds it again. `was_removed`: the handshake of this exchange has known of the removal.
     pub(super) fn stays_removed(&self, contact: &GossipTarget, answer: &MemberTable, was_removed: bool) -> bool {
         let (node, verifier) = (self.node_of(contact), &self.cluster.control.members.verifier);

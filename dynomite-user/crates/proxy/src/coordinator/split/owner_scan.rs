@@ -115,15 +115,8 @@ impl OwnerScan {
     }
 
     fn share_of(&self, cursor: Cursor) -> Option<Share> {
-        let numbered = self.topology.places().get(usize::from(cursor.place).wrapping_sub(1)).copied();
-        self.racks.iter().find_map(|&place| {
-            let owners = self.owners(place).len();
-            let owner = match cursor.is_sealed() {
-                true => cursor.owner_in(self.seal(place), owners),
-                false => Some(cursor.owner).filter(|owner| *owner < owners && numbered == Some(place)),
-            };
-            Some(Share::new(place, owner?))
-        })
+        let owner_in = |place| cursor.owner_in(self.seal(place), self.owners(place).len());
+        self.racks.iter().find_map(|&place| Some(Share::new(place, owner_in(place)?)))
     }
 
     fn seal(&self, place: RackIndex) -> u32 {
@@ -219,10 +212,7 @@ impl OwnerScan {
         match (&self.yields, self.shares.first()) {
             (ScanMerge::All(merge), _) => merge.merge(replies, out),
             (ScanMerge::Step(cursor), Some(share)) => {
-                // A SCAN that an earlier release has begun stays unsealed.
-                let seal = (cursor.is_sealed() || cursor.place == 0).then(|| self.seal(share.place));
-                let number = self.topology.places().iter().position(|place| *place == share.place).unwrap_or(0) + 1;
-                let cursor = Cursor { place: number as u8, owner: share.owner, ..*cursor };
+                let (cursor, seal) = (Cursor { owner: share.owner, ..*cursor }, self.seal(share.place));
                 let owners = self.owners(share.place).len().min(OWNERS_MAX);
                 cursor.reply(replies.first().copied().unwrap_or_default(), owners, seal, out);
             }

@@ -189,12 +189,6 @@ fn a_scan_restarts_only_when_the_tokens_of_its_rack_change() {
 }
 
 #[test]
-fn a_cursor_of_an_earlier_release_keeps_its_form() {
-    let (asked, _, next) = World::new(ALIKE, RouteSettings::default()).scan(&((7 << 22) + (2 << 12)).to_string());
-    assert_eq!((asked, next), (vec![2], ((2 << 12) + 1).to_string()));
-}
-
-#[test]
 fn a_cursor_is_good_at_every_node() {
     // The same cluster, seen from two racks.
     let mut first = World::new("a/r1:9 a/r1:99 a/r2:50 a/r2:99", RouteSettings::default());
