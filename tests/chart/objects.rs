@@ -45,8 +45,7 @@ pub fn values(kubelet: &Arc<Kubelet>) -> Result<()> {
         ensure!(rendered.contains(&format!("maxmemory {maxmemory}\n")), "{memory} does not give {maxmemory}");
     }
     let render = "helm template CHART --set image=own.example/a,global.imageRegistry=all.example,global.storageClass=all,storage.className=own";
-    ensure!(!release.run(render)?.contains(r#"ClassName: "all""#), "Argo CD would change the class of existing claims");
-    let global = release.run(&format!("{render} --dry-run=server"))?;
+    let global = release.run(render)?;
     for text in
         [r#"image: "own.example/a""#, r#"image: "all.example/valkey/"#, r#"ClassName: "all""#, r#"ClassName: "own""#]
     {

@@ -106,7 +106,7 @@ fn the_page_shows_a_rebuild_as_planned_work() {
 #[test]
 fn the_page_shows_names_of_keys_only_after_the_token() {
     let Some(browser) = browser("page_token.js") else { return };
-    let options = NodeOptions::embedded(Kind::Redis).line("admin_token: hush").line("protect_key_names: true");
+    let options = NodeOptions::embedded(Kind::Redis).line("admin_token: hush");
     let node = Node::start(options.line("large_request_bytes: 10000"));
     assert_eq!(node.client().ask(&format!("SET session7 {}", "x".repeat(20_000))), Value::ok());
     check_page(browser, &node, ["hush", "session7"].map(str::to_owned));

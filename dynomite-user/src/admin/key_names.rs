@@ -1,4 +1,4 @@
-//! Keeps the names of keys from visitors of the stats port, if `protect_key_names` is set. A name may be a credential, such as
+//! Keeps the names of keys from visitors of the stats port who may not change the node. A name may be a credential, such as
 //! the id of a session. Lists of keys are refused, and the other documents are served without the names.
 
 use dynomite_base::stats::render::{Section, StatValue};

@@ -138,8 +138,6 @@ pub struct AccessRules {
     pub names: Names,
     /// Authorizes requests that change the node.
     pub authority: Authority,
-    /// Only requests that `authority` permits see the names of keys.
-    pub protects_key_names: bool,
     pub legacy_changes: LegacyChanges,
 }
 

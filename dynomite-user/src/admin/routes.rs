@@ -216,7 +216,7 @@ pub async fn answer(admin: &Arc<Admin>, request: HttpRequest, from: RequestChann
 async fn execute(admin: &Arc<Admin>, mut request: HttpRequest, from: RequestChannel) -> Result<HttpReply, HttpError> {
     let rules = admin.access.rules();
     let permission = rules.authority.permit(request.header("authorization"), from);
-    request.hides_key_names = rules.protects_key_names && permission.is_err();
+    request.hides_key_names = permission.is_err();
     let found = find(&request.path, &request.method);
     let is_change = found.is_some_and(|(route, _)| route.effect == Effect::Change);
     let headers = Headers::of(&request);

@@ -40,7 +40,7 @@ impl Config {
         OpenPort::ALL.into_iter().filter(|port| (port.is_open)(self))
     }
 
-    pub(super) fn authenticates_operators(&self) -> bool {
+    fn authenticates_operators(&self) -> bool {
         self.admin_token.is_some() || self.admin_token_file.is_some() || !self.stats_tls.are_absent()
     }
 

@@ -57,16 +57,12 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                  names in .internal or .local always work. Scrapes and probes work with any name.",
                 |config, value| config.stats_names.push(value.text().to_owned());
             "admin_token" Secret, Absent("${ADMIN_TOKEN}"), live admin_token,
-                "A request that changes the node at stats_listen must send this token, as `Authorization: Bearer \
-                 TOKEN`. Environment variables are expanded as in requirepass.",
+                "A request at stats_listen that changes the node or reads the names of keys must send this token, as \
+                 `Authorization: Bearer TOKEN`. Environment variables are expanded as in requirepass.",
                 |config, value| config.admin_token = Some(value.text().to_owned());
             "admin_token_file" Path, Absent("/etc/dynomite/admin_token"), live admin_token_file,
                 "A file of at most 64 KiB whose only line is admin_token.",
                 |config, value| config.admin_token_file = Some(value.text().into());
-            "protect_key_names" Flag, Is("false"), live protect_key_names,
-                "stats_listen shows the names of keys only to requests that may change the node. This option needs \
-                 admin_token or stats_tls. `dynomite init` sets it.",
-                |config, value| config.protect_key_names = value.flag();
             "stats_tls" Map(STATS_TLS), Absent(""),
                 "stats_listen also serves HTTPS. Changes from other hosts then need HTTPS, and a client certificate or \
                  admin_token. The node reads changed files again.";
@@ -173,11 +169,10 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "The memory of the log, for the entries that other replicas lack and for their keys. Unset: at most a \
                 quarter of memory_bytes_max.",
                 |config, value| config.log_bytes_max = Some(value.number());
-            "log_disk_bytes_max" Bytes(1 << 20, 1 << 50), Absent("8589934592"), live log_disk_bytes_max,
+            "log_disk_bytes_max" Bytes(1 << 20, 1 << 50), Is("8589934592"), live log_disk_bytes_max,
                 "The size up to which the log's files keep entries for an absent replica, and since the datastore's last RDB \
-                save. Unset: log_bytes_max if that is \
-                set, and otherwise 8 GB. The log never takes more than half of the room that its file system has for it.",
-                |config, value| config.log_disk_bytes_max = Some(value.number());
+                save. The log never takes more than half of the room that its file system has for it.",
+                |config, value| config.log_disk_bytes_max = value.number();
             "state_directory" Path, Absent("/var/lib/dynomite"),
                 "Where the node saves its log or hints, the members, their tokens and the cluster identity. Hints are \
                  saved within a second. If unset, the node uses systemd's StateDirectory=, or else only memory: a \

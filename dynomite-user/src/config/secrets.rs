@@ -9,7 +9,7 @@ use super::passwords::{FILE_BYTES_MAX, PasswordFile};
 use super::problem::Problem;
 use super::{Config, LoadedConfig};
 
-/// Refuses a secret that has both a value and a file, and a protection without its secret.
+/// Refuses a secret that has both a value and a file.
 pub fn check(config: &Config, line: LineOf<'_>, problems: &mut Vec<Problem>) {
     for (key, value, file) in [
         ("requirepass", &config.requirepass, &config.requirepass_file),
@@ -19,10 +19,6 @@ pub fn check(config: &Config, line: LineOf<'_>, problems: &mut Vec<Problem>) {
             let text = format!("directive \"{key}_file\" excludes \"{key}\"");
             problems.push(Problem { line: line(&format!("{key}_file")), text });
         }
-    }
-    if config.protect_key_names && line("admin_token").is_none() && !config.authenticates_operators() {
-        let text = "directive \"protect_key_names\" needs \"admin_token\" or \"stats_tls\"".to_owned();
-        problems.push(Problem { line: line("protect_key_names"), text });
     }
 }
 

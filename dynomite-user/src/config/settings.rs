@@ -11,7 +11,7 @@ use super::parse::{YamlEntry, YamlNode};
 use super::{Config, LoadedConfig};
 
 /// Options that only the file sets. Otherwise a client could become an operator, and a visitor could lock the operators out.
-const PROTECTING: [&str; 5] = ["admin_token", "admin_token_file", "protect_key_names", "stats_legacy", "stats_names"];
+const PROTECTING: [&str; 4] = ["admin_token", "admin_token_file", "stats_legacy", "stats_names"];
 
 /// Returns the texts below a pool. Lists become one text.
 pub fn texts(pool: &YamlNode) -> BTreeMap<String, String> {

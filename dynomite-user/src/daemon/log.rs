@@ -71,9 +71,8 @@ pub fn has_note(config: &Config, note: Note) -> bool {
 }
 
 fn limits(config: &Config) -> Limits {
-    const DISK_BYTES_MAX: u64 = 8 << 30;
     let memory = config.byte_limits().log;
-    let disk = config.log_disk_bytes_max.or(config.log_bytes_max.map(|bytes| bytes as u64)).unwrap_or(DISK_BYTES_MAX);
+    let disk = config.log_disk_bytes_max;
     // A batch has the replies of many clients, so a low limit for one reply does not apply to it.
     let defaults = ByteLimits::of_budget(config.memory_budget());
     let (replies, calls) = (config.byte_limits().reply.max(defaults.reply), defaults.request);

@@ -102,7 +102,6 @@ pub fn rules(config: &Config, host_name: &str, tls: Option<Arc<OperatorTls>>) ->
     AccessRules {
         names: Names::new(members::own_names(config, host_name)),
         authority: Authority::new(config.admin_token.as_deref(), tls),
-        protects_key_names: config.protect_key_names,
         legacy_changes: match config.stats_legacy {
             StatsLegacy::Any => LegacyChanges::Any,
             StatsLegacy::Local => LegacyChanges::Local,

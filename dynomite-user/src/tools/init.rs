@@ -63,10 +63,10 @@ pub struct Args {
     /// Forget hosts, a DATACENTER/RACK or a datacenter that the cluster neither has nor has removed
     #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
     remove: Vec<String>,
-    /// Renew the nodes' certificates, or take the next step of a new password or CA
+    /// Renew the nodes' certificates, or take a step towards a new password or CA
     #[arg(long, value_enum)]
     rotate: Option<Rotation>,
-    /// For --rotate: write nothing unless this step is possible now
+    /// The step of --rotate password or ca; nothing is written unless it is possible now
     #[arg(long, value_enum, requires = "rotate")]
     step: Option<RotationStep>,
     /// Do not ask the running nodes for their ring, or whether --remove, --rotate or --replace is the right step

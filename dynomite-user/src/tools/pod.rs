@@ -1,12 +1,11 @@
 //! `dynomite pod`: the commands that the containers of the Helm chart run. They do for a StatefulSet what an operator does for
 //! hosts with `init`, `rebalance` and `decommission`.
 //!
-//! `release` reads the chart's files, and `defaults` adds options to them. `start` starts a node at the place that `place` chooses,
+//! `release` reads the chart's files. `start` starts a node at the place that `place` chooses,
 //! and `waiting` answers the probes until then. `apply` is the hook of an upgrade, and takes the steps that `rollout` chooses.
 
 mod apply;
 mod backups;
-mod defaults;
 mod kubernetes;
 mod place;
 mod release;

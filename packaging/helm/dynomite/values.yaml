@@ -8,7 +8,7 @@ imagePullSecrets: []
 global:
   # The registry of each image whose name has none.
   imageRegistry: ""
-  # The storage class of each volume that has no className. `helm template`, Argo CD and releases of chart 0.3.0 ignore it.
+  # The storage class of each volume that has no className.
   storageClass: ""
 
 # The beginning of all objects' names. The default is the release's name, followed by -dynomite unless it has that word.

@@ -15,7 +15,7 @@ use crate::places::absolute;
 const OF_PLACE: [&str; 8] =
     ["sentinel_listen:", "datacenter:", "rack:", "tokens:", "listen:", "stats_listen:", "servers:", "dyn_"];
 /// The benchmarks use the stats ports without a token.
-const OF_TOKEN: [&str; 2] = ["admin_token_file:", "protect_key_names:"];
+const OF_TOKEN: [&str; 1] = ["admin_token_file:"];
 /// The defaults that the harness would change.
 const DEFAULTS: [&str; 2] = ["kernel: {mode: auto}", "prefer_unix_socket: true"];
 

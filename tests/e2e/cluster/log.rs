@@ -314,6 +314,7 @@ fn beyond_its_limit_the_log_drops_entries_and_the_absent_replica_is_rebuilt() {
     let directory = tempfile::tempdir().unwrap();
     let shape = Shape::log(1, 3, 1)
         .line("log_bytes_max: 1MB")
+        .line("log_disk_bytes_max: 1MB")
         .line(&format!("state_directory: {}", directory.path().display()));
     let Some((mut cluster, _)) = start(shape) else { return };
     let mut client = cluster.client(0);

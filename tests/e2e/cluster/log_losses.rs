@@ -95,7 +95,7 @@ fn a_leader_that_has_evicted_everything_keeps_counters_and_locks() {
 #[test]
 fn the_files_restore_the_writes_since_the_last_save_after_all_processes_have_died() {
     let directory = tempfile::tempdir().unwrap();
-    let shape = Shape::log(1, 3, 1).line("log_bytes_max: 2MB");
+    let shape = Shape::log(1, 3, 1).line("log_bytes_max: 2MB").line("log_disk_bytes_max: 2MB");
     let Some(mut cluster) = start_newest(shape.line(&format!("state_directory: {}", directory.path().display())))
     else {
         return;
@@ -167,7 +167,7 @@ fn an_emptied_cache_is_no_loss() {
 #[test]
 fn a_failed_sync_is_reported_and_loses_no_write() {
     let directory = tempfile::tempdir().unwrap();
-    let shape = Shape::log(1, 3, 1).line("log_bytes_max: 2MB");
+    let shape = Shape::log(1, 3, 1).line("log_bytes_max: 2MB").line("log_disk_bytes_max: 2MB");
     let Some(cluster) = start_newest(shape.line(&format!("state_directory: {}", directory.path().display()))) else {
         return;
     };

@@ -29,7 +29,9 @@ fn writes(cluster: &Cluster) -> Vec<String> {
 #[test]
 fn the_survivor_of_two_racks_goes_on_and_the_other_one_copies_only_the_written_keys() {
     let directory = tempfile::tempdir().unwrap();
-    let Some(mut cluster) = start(2, directory.path(), &["log_bytes_max: 1MB"]) else { return };
+    let Some(mut cluster) = start(2, directory.path(), &["log_bytes_max: 1MB", "log_disk_bytes_max: 1MB"]) else {
+        return;
+    };
     assert_eq!(cluster.client(0).ask("MSET old 1 older 1"), Value::ok());
     cluster.until_equal();
     assert_eq!(cluster.members[0].node.stop(), Some(0));

@@ -67,7 +67,10 @@ fn a_rebuild_without_a_source_says_why_it_has_failed() {
 #[test]
 fn a_catch_up_after_a_long_outage_shows_its_progress() {
     let directory = tempfile::tempdir().unwrap();
-    let shape = Shape::log(1, 3, 1).line("log_bytes_max: 1048576").line("heal_keys_per_second: 20");
+    let shape = Shape::log(1, 3, 1)
+        .line("log_bytes_max: 1048576")
+        .line("log_disk_bytes_max: 1048576")
+        .line("heal_keys_per_second: 20");
     let shape = shape.line(&format!("state_directory: {}", directory.path().display()));
     let Some(mut cluster) = Cluster::start(shape) else { return };
     set_keys(&cluster, 3000);

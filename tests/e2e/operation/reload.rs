@@ -104,12 +104,7 @@ fn live_options_act_after_a_reload() {
     let options: Json = serde_json::from_str(&node.get("/v1/config")).expect("JSON");
     let live = options.as_array().into_iter().flatten().filter(|option| option["live"] == true);
     let live: BTreeSet<&str> = live.filter_map(|option| option["option"].as_str()).collect();
-    let tested = CASES
-        .iter()
-        .map(|(option, ..)| *option)
-        .chain(OTHERS)
-        .chain(["admin_token_file", "protect_key_names"])
-        .collect();
+    let tested = CASES.iter().map(|(option, ..)| *option).chain(OTHERS).chain(["admin_token_file"]).collect();
     assert_eq!(live, tested, "every live option is tested");
     assert!(!node.get("/v1/config").contains("hush-hush"));
 }

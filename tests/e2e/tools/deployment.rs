@@ -62,7 +62,7 @@ fn options_and_warnings_follow_the_arguments() {
     let has = |host: &str, line: &str| site.read(&format!("{host}/dynomite.yml")).lines().any(|one| one.trim() == line);
     let said = site.init_with("--tls --set kernel.interface=[lo] d/r1=a d/r2=b d/r3=192.0.2.3", 0);
     assert!(!said.contains("Warning"), "{said}");
-    for line in ["interface: [lo]", "sentinel_listen: 0.0.0.0:26379", "advertise: a", "log_disk_bytes_max: 8gb"] {
+    for line in ["interface: [lo]", "sentinel_listen: 0.0.0.0:26379", "advertise: a"] {
         assert!(has("a", line), "{line}");
     }
     assert!(has("192.0.2.3", "listen: 192.0.2.3:8102"));
@@ -117,10 +117,10 @@ fn only_operators_see_the_names_of_keys() {
             assert!(!body.contains("hush:"), "{path}: {body}");
         }
     }
-    assert!(run(&file, "admin config protect_key_names false", 1).contains("protects the stats port"));
-    fs::write(&file, fs::read_to_string(&file).unwrap().replace("  protect_key_names: true\n", "")).unwrap();
+    assert!(run(&file, "admin config admin_token other", 1).contains("protects the stats port"));
+    fs::write(&file, fs::read_to_string(&file).unwrap() + "  protect_key_names: false\n").unwrap();
     run(&file, "admin reload", 0);
-    assert!(node.http("GET", "/v1/slow-log", "").1.contains("hush:large"));
+    assert_eq!(node.http("GET", "/v1/slow-log", "").0, 401);
 }
 
 #[test]

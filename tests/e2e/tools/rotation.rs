@@ -23,18 +23,19 @@ fn the_password_is_rotated_by_two_commands_under_load() {
         all.map(|mut server| server.call(["AUTH", password])).filter(|reply| *reply == Value::ok()).count()
     };
     let written = under_load(site.client(hosts[1]), |_| {
-        assert!(site.init_with("--rotate password", 0).contains("Step 1 of 2"));
+        assert!(site.init_with("--rotate password --step begin", 0).contains("Step 1 of 2"));
         let (new, late) = (site.read("password.next"), site.file(hosts[2]).with_file_name("password"));
         let both = fs::read(&late).unwrap();
         fs::write(&late, &old).unwrap();
         assert!(
-            site.init_with("--rotate password", 1).contains(&format!("{} has not got the new password", hosts[2].0))
+            site.init_with("--rotate password --step finish", 1)
+                .contains(&format!("{} has not got the new password", hosts[2].0))
         );
         assert!(run(&file, "admin check", 0).contains("accepts more passwords than other nodes"));
         fs::write(&late, both).unwrap();
         until("all accept both passwords", || accepted(&new) == 6);
         assert_eq!(accepted(&old), 6);
-        assert!(site.init_with("--rotate password", 0).contains("Step 2 of 2"));
+        assert!(site.init_with("--rotate password --step finish", 0).contains("Step 2 of 2"));
         until("none accepts the old password", || accepted(&old) == 0);
         assert_eq!((accepted(&new), site.read("password")), (6, new));
     });
@@ -90,8 +91,8 @@ fn the_ca_is_replaced_by_three_commands_under_load() {
         assert!(output.status.success(), "{output:?}");
     };
     let written = under_load(site.client(hosts[1]), |_| {
-        for step in 1..=3 {
-            assert!(site.init_with("--rotate ca", 0).contains(&format!("Step {step} of 3")));
+        for (step, name) in (1..).zip(["begin", "issue", "finish"]) {
+            assert!(site.init_with(&format!("--rotate ca --step {name}"), 0).contains(&format!("Step {step} of 3")));
             verify();
             run(&file, "admin check", 0);
         }
@@ -174,6 +175,8 @@ fn a_named_step_is_taken_only_when_it_is_the_next_one() {
     site.init(1);
     for (what, steps) in [("password", &["begin", "finish"][..]), ("ca", &["begin", "issue", "finish"])] {
         for step in steps {
+            let said = site.init_with(&format!("--force --rotate {what}"), 1);
+            assert!(said.contains(&format!("needs --step; the next step is {step}")), "{said}");
             let line = format!("--force --rotate {what} --step {step}");
             site.init_with(&line, 0);
             assert!(site.init_with(&line, 1).contains("nothing was written, because the next step is"));
@@ -186,17 +189,17 @@ fn a_rotation_can_be_cancelled_only_after_its_first_step() {
     let root = tempfile::tempdir().unwrap();
     let site = Site::new(root.path().join("c"));
     let host = site.init(1)[0].0;
-    for (what, file) in [("password", "password"), ("ca", "ca.crt")] {
+    for (what, file, second) in [("password", "password", " --step finish"), ("ca", "ca.crt", " --step issue")] {
         let rotate = |step: &str, code| site.init_with(&format!("--force --rotate {what}{step}"), code);
         let files = || [site.read(file), site.read(&format!("{host}/{file}"))];
         let before = files();
-        rotate("", 0);
+        rotate(" --step begin", 0);
         assert_ne!(files(), before);
         rotate(" --step cancel", 0);
         assert_eq!(files(), before);
         assert!(rotate(" --step cancel", 1).contains("the next step is begin"));
         rotate(" --step begin", 0);
-        rotate("", 0);
+        rotate(second, 0);
         assert!(rotate(" --step cancel", 1).contains("nothing was written"));
     }
 }
@@ -210,7 +213,7 @@ fn a_password_of_the_default_user_in_the_acl_file_stops_a_rotation() {
     site.init_with(&format!("--set acl_file={}", acl.display()), 0);
     let Some(()) = site.start_healthy(&hosts) else { return };
     let file = site.file(hosts[0]);
-    assert!(site.init_with("--rotate password", 1).contains("has a password for the user default"));
+    assert!(site.init_with("--rotate password --step begin", 1).contains("has a password for the user default"));
     assert!(site.init_with("--rotate password --step begin --force", 0).contains("keep their passwords"));
     until("check warns", || run(&file, "admin check", 0).contains("at 3 nodes, the rotation does not reach clients"));
     fs::write(&acl, "user app on >other ~* +@all").unwrap();

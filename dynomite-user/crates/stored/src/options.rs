@@ -13,6 +13,7 @@ const OLD_OPTIONS: &[OldOption] = &[
     OldOption { name: "fill_bytes_per_second", change: Dropped("heal_keys_per_second limits a join") },
     OldOption { name: "kernel.shortcut", change: Dropped("for the same gain, give Redis a unixsocket") },
     OldOption { name: "legacy_metrics", change: Dropped("/metrics has only the names of docs/reference/metrics.md") },
+    OldOption { name: "protect_key_names", change: Dropped("an admin token always protects the names of keys") },
     OldOption {
         name: "read_repairs_enabled",
         change: DroppedIfOff {

@@ -54,6 +54,11 @@ fn read_repair_is_dropped_if_it_is_off_and_refused_if_it_is_on() {
 }
 
 #[test]
+fn the_names_of_keys_need_no_option_and_no_token_is_demanded() {
+    assert_eq!([config("protect_key_names: true"), config("protect_key_names: false")], [config(""), config("")]);
+}
+
+#[test]
 fn an_option_within_a_map_is_dropped_only_there() {
     let old = "kernel:\n  shortcut: true\n  flows_max: 7";
     assert_eq!(config(old), config("kernel: {flows_max: 7}"));

@@ -313,14 +313,11 @@ impl Plan {
 
     /// Gives a new cluster the options that must not change an existing one. Later nodes get the options of the first ones.
     pub fn choose_defaults(&mut self, datastore: Option<Datastore>) {
-        // Scripts for releases up to 0.3.0 use `--set data_store=1`, also for a memcached that is too old for the log.
+        // `--set data_store=1` also suits a memcached that is too old for the log.
         let supports_log = datastore == Some(Datastore::Memcached) || !self.has_memcached();
         if self.racks().len() > 1 && supports_log {
             self.options.entry("replication".to_owned()).or_insert_with(|| "log".to_owned());
         }
-        self.options.entry("protect_key_names".to_owned()).or_insert_with(|| "true".to_owned());
-        // Otherwise `log_bytes_max` would limit the files, too.
-        self.options.entry("log_disk_bytes_max".to_owned()).or_insert_with(|| "8gb".to_owned());
         if !self.has_memcached() {
             self.options.entry("strict_script_keys".to_owned()).or_insert_with(|| "true".to_owned());
         }

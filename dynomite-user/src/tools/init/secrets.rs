@@ -163,9 +163,14 @@ impl Secrets {
         }
     }
 
-    /// Returns the step to take. Without a named one that is the next step, on which scripts for release 0.3.0 rely.
+    /// Returns the step to take. Only a rotation with a single step needs no name for it.
     fn choose_step(&self, what: Rotation, named: Option<RotationStep>, plan: &Plan) -> anyhow::Result<RotationStep> {
         let next = self.next_step(what, plan);
+        ensure!(
+            named.is_some() || matches!(what, Rotation::Certificates),
+            "nothing was written, because this rotation needs --step; the next step is {}",
+            next.name()
+        );
         let step = named.unwrap_or(next);
         let follows_begin =
             matches!((what, next), (Rotation::Password, RotationStep::Finish) | (Rotation::Ca, RotationStep::Issue));

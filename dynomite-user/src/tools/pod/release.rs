@@ -188,7 +188,7 @@ impl Release {
     }
 }
 
-pub async fn running_options(host: &str) -> anyhow::Result<Vec<api::Setting>> {
+async fn running_options(host: &str) -> anyhow::Result<Vec<api::Setting>> {
     status::document(host, STATS_PORT, "/v1/config").await.with_context(|| format!("{host} does not show its options"))
 }
 

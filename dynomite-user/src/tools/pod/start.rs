@@ -15,9 +15,8 @@ use anyhow::{Context as _, bail, ensure};
 use dynomite_cluster::seeds::list;
 use dynomite_protocol::resp::info_fields;
 
-use super::defaults;
 use super::place::{self, Start};
-use super::release::{Release, best_ring, running_options};
+use super::release::{Release, best_ring};
 use super::waiting::{Standing, Waiting};
 use crate::admin::{IN_CHART, rolling, status};
 use crate::config::Config;
@@ -88,8 +87,7 @@ pub async fn run(mut release: Release) -> anyhow::Result<()> {
         saved_tokens(&seed_file, &node.host).with_context(|| format!("{} cannot be used", seed_file.display()))?;
     super::until_stopped(until_layout_has_members(&mut release, &node)).await?;
     let file = std::path::absolute(CONFIGURATION)?;
-    let defaults = defaults::lines(&std::path::absolute(defaults::FILE)?, &release.load(&node)?.settings())?;
-    init::write(&file, &(release.configuration(&node) + &defaults)).with_context(|| file.display().to_string())?;
+    init::write(&file, &release.configuration(&node)).with_context(|| file.display().to_string())?;
     Err(Command::new(std::env::current_exe()?).arg("-c").arg(file).env(IN_CHART, "1").exec().into())
 }
 
@@ -154,12 +152,10 @@ async fn attempt(
     waiting.set_standing(if is_empty { Standing::Empty(layout.clone()) } else { Standing::Unknown });
     let answers = layout.ask().await;
     let start = place::choose(layout, own_host, &answers);
-    let mut running = None;
     if let Some((host, _)) = best_ring(&answers, |_| start.is_ok()) {
         release.check_against(host, &[]).await?;
-        running = Some(running_options(host).await?);
     }
-    let nodes = match start {
+    Ok(match start {
         Ok(Start::Returns(nodes)) => nodes,
         _ if !is_empty => {
             bail!("its datastore has keys, its state volume is empty, and no running member knows the pod")
@@ -173,9 +169,7 @@ async fn attempt(
             place::extended(layout, own_host, &members)?
         }
         Err(why) => return Err(why),
-    };
-    defaults::save(&std::path::absolute(defaults::FILE)?, running.as_deref())?;
-    Ok(nodes)
+    })
 }
 
 fn is_datastore_empty(config: &Config) -> anyhow::Result<bool> {

@@ -44,24 +44,6 @@
 {{- end -}}
 {{- end -}}
 
-{{/* Not empty if Helm sees that chart 0.3.0 has installed the release. */}}
-{{- define "dynomite.hasFirstDefaults" -}}
-{{- $name := include "dynomite.name" . -}}
-{{- $first := (lookup "v1" "ConfigMap" .Release.Namespace $name).data | default dict -}}
-{{- $later := (lookup "v1" "ConfigMap" .Release.Namespace (print $name "-layout")).data | default dict -}}
-{{- if or (hasKey $first "layout.json") (hasKey $later "defaults") }}true{{ end -}}
-{{- end -}}
-
-{{/*
-Chart 0.3.0 ignored the global class, and a claim cannot change its class. So the class counts only if the release is known to be
-newer. `helm template` cannot know that: it gets nothing from a lookup, not even an empty list.
-*/}}
-{{- define "dynomite.globalClass" -}}
-{{- with (.Values.global).storageClass -}}
-{{- if and (lookup "v1" "ConfigMap" $.Release.Namespace "") (not (include "dynomite.hasFirstDefaults" $)) }}{{ . }}{{ end -}}
-{{- end -}}
-{{- end -}}
-
 {{/* The names of the racks, as a JSON list. */}}
 {{- define "dynomite.racks" -}}
 {{- $racks := list -}}

@@ -65,7 +65,7 @@ dynomite/datastore: |-
 {{- define "dynomite.claim" -}}
 accessModes: [ReadWriteOnce]
 resources: {requests: {storage: {{ (last .).size }}}}
-{{- with (last .).className | default (include "dynomite.globalClass" (first .)) }}
+{{- with (last .).className | default ((first .).Values.global).storageClass }}
 storageClassName: {{ quote . }}
 {{- end }}
 {{- end -}}

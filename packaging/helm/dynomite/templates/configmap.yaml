@@ -6,6 +6,3 @@ metadata:
 data:
   layout.json: |
     {{- include "dynomite.layout" . | nindent 4 }}
-  {{- if include "dynomite.hasFirstDefaults" . }}
-  defaults: 0.3.0
-  {{- end }}

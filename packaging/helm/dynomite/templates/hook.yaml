@@ -2,8 +2,6 @@
 {{- /* Argo CD also runs the Job before an installation, so it must create the Job's account first. */ -}}
 {{- $beforeJob := dict "argocd.argoproj.io/hook" "PreSync" "argocd.argoproj.io/sync-wave" "-1" -}}
 {{- $options := include "dynomite.configuration" . -}}
-{{- /* Before an upgrade from chart 0.3.0, the generated Secret lacks the nodes' key. */ -}}
-{{- if not .Values.auth.existingSecret }}{{ $options = replace "/auth/accepted-passwords" "/auth/password" $options }}{{ end -}}
 # Before an upgrade this Job checks the new values, and moves the keys off the pods that the upgrade deletes. After the upgrade
 # it waits for new pods, restarts outdated ones one at a time, and rebalances the racks.
 apiVersion: batch/v1
