@@ -8,18 +8,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use dynomite_tests::until::until_above;
-use dynomite_tests::{Client, Cluster, Shape, Value, until};
+use dynomite_tests::{Client, Cluster, Value, until};
 use nix::sys::signal::Signal;
 
 use crate::clients::{node_command, python};
-
-fn start() -> Option<Cluster> {
-    let lines = ["read_consistency: dc_quorum", "write_consistency: dc_quorum", "drain_seconds: 60"];
-    Cluster::start(lines.iter().fold(Shape::log(1, 3, 1), |shape, line| shape.line(line))).inspect(|cluster| {
-        cluster.until_led();
-        cluster.until_connected();
-    })
-}
 
 fn address_in(fields: &Value) -> String {
     format!("{}:{}", fields.at("ip").unwrap().text(), fields.at("port").unwrap().text())
@@ -30,75 +22,21 @@ fn master(client: &mut Client) -> String {
     address.elements().iter().map(Value::text).collect::<Vec<_>>().join(":")
 }
 
-#[test]
-fn a_node_names_itself_until_it_is_drained() {
-    let Some(mut cluster) = start() else { return };
-    let addresses: Vec<String> = cluster.members.iter().map(|member| member.node.address().to_string()).collect();
-    check_discovery(&cluster);
-
-    let (mut listener, mut application) = (cluster.client(0), cluster.client(0));
-    listener.ask("SUBSCRIBE +switch-master");
-    application.ask("PSUBSCRIBE *");
-    cluster.members[0].node.process().signal(Signal::SIGTERM);
-    let (event, next) = (listener.reply(), master(&mut cluster.client(0)));
-    assert!(addresses[1..].contains(&next), "{next}");
-    assert_eq!(event.elements()[2].text(), format!("mymaster {} {next}", addresses[0]).replace(':', " "));
-    assert_eq!(application.ask("PING").elements()[0].text(), "pong");
-
-    let at = addresses.iter().position(|address| *address == next).unwrap();
-    cluster.members[at].node.kill();
-    until("the last node is named", || master(&mut cluster.client(0)) == addresses[3 - at]);
-}
-
-#[test]
-fn a_listener_of_a_node_that_is_not_ready_hears_of_its_stop() {
-    let Some(cluster) = start() else { return };
-    let node = &cluster.members[0].node;
-    let is_ready = || node.http("GET", "/readyz", "").0 == 200;
-    for other in &cluster.members[1..] {
-        other.node.process().pause();
-    }
-    until("the node has no majority", || !is_ready());
-    let mut listener = node.client();
-    assert!(!listener.ask("SUBSCRIBE +switch-master").is_error());
-    for other in &cluster.members[1..] {
-        other.node.process().resume();
-    }
-    until("the node is ready", is_ready);
-    cluster.until_connected();
-    node.process().signal(Signal::SIGTERM);
-    assert!(listener.reply().elements()[2].text().starts_with("mymaster "));
-}
-
-pub fn check_discovery(cluster: &Cluster) {
-    let addresses: Vec<String> = cluster.members.iter().map(|member| member.node.address().to_string()).collect();
-    for version in [2, 3] {
-        let mut client = cluster.client(0);
-        client.ask(&format!("HELLO {version}"));
-        assert_eq!(master(&mut client), addresses[0]);
-        let masters = client.ask("SENTINEL MASTERS");
-        assert_eq!(masters.elements(), [client.ask("SENTINEL MASTER mymaster")]);
-        let fields =
-            ["name", "flags", "num-other-sentinels"].map(|name| masters.elements()[0].at(name).unwrap().text());
-        assert_eq!(fields, ["mymaster", "master", &(addresses.len() - 1).to_string()]);
-        for word in ["REPLICAS", "SLAVES", "SENTINELS"] {
-            let mut others: Vec<_> =
-                client.ask(&format!("SENTINEL {word} mymaster")).elements().iter().map(address_in).collect();
-            others.sort_by_key(|other| addresses.iter().position(|address| address == other));
-            assert_eq!(others, addresses[1..]);
-            assert_eq!(client.ask(&format!("SENTINEL {word} other")).text(), "ERR No such master with that name");
-        }
-        assert_eq!(client.ask("SENTINEL GET-MASTER-ADDR-BY-NAME other"), Value::Null);
-        assert_eq!(client.ask("ROLE").elements()[0].text(), "master");
-    }
+/// Only `sentinel_listen` answers Sentinel's commands.
+pub fn check_port_for_clients(cluster: &Cluster) {
+    let mut client = cluster.client(0);
+    let reply = client.ask("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster").text();
+    assert!(reply.starts_with("ERR unknown command 'sentinel'") && reply.contains("sentinel_listen"), "{reply}");
+    assert_eq!(client.ask("ROLE").elements()[0].text(), "master");
 }
 
 /// The script increments `n` until `stop` exists. It prints a line when it has begun, and the number of its errors at its end.
 fn survives(command: impl Fn() -> Option<Command>, script: &str) {
     for is_killed in [true, false] {
-        let (Some(mut command), Some(mut cluster)) = (command(), start()) else { return };
+        let (Some(mut command), Some(mut cluster)) = (command(), Cluster::start(port::shape())) else { return };
+        port::until_agreed(&cluster);
         command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("e2e/clients").join(script));
-        command.args(cluster.members.iter().map(|member| member.node.address().to_string()));
+        command.args(cluster.members.iter().map(|member| port::address(&member.node).to_string()));
         let mut child = command.stdout(Stdio::piped()).spawn().expect("the interpreter starts");
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
         assert_eq!(lines.next().as_deref(), Some("begun"), "{script}");

@@ -398,7 +398,6 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
             client_port: if let ConfiguredAddress::Tcp(listen) = &config.listen { listen.port } else { 0 },
             databases: config.served_databases(),
             names_clients: config.advertise_clients.is_some(),
-            sentinel_names: config.sentinel_names(),
             timeout: config.timeout,
             outstanding_max: config.max_msgs.div_ceil(workers),
             // Unexpected values of 1 MiB then take a tenth of the budget.

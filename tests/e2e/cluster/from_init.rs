@@ -41,7 +41,7 @@ fn messages_discovery_and_caches_work() {
         |cluster| monitor::check(&cluster.members[0].node),
         transactions::check_messages,
         log_scripts::check_messages,
-        sentinel::check_discovery,
+        sentinel::check_port_for_clients,
         sentinel::port::check_requests_of_libraries,
         sentinel::port::check_names,
         caching::check_own_writes_expiry_and_flushes,

@@ -11,12 +11,12 @@ use super::{address_in, master};
 
 const OPTION: &str = "sentinel_listen: {host}:26379";
 
-fn shape() -> Shape {
+pub(super) fn shape() -> Shape {
     let lines = [OPTION, "read_consistency: dc_quorum", "write_consistency: dc_quorum", "drain_seconds: 60"];
     lines.iter().fold(Shape::log(1, 3, 1), |shape, line| shape.line(line))
 }
 
-fn address(node: &Node) -> SocketAddr {
+pub(super) fn address(node: &Node) -> SocketAddr {
     SocketAddr::new(node.address().ip(), 26379)
 }
 
@@ -32,7 +32,7 @@ fn named(cluster: &Cluster, member: usize, name: &str) -> usize {
 }
 
 /// Waits until three racks of one node find each other ready, and returns the master.
-fn until_agreed(cluster: &Cluster) -> usize {
+pub(super) fn until_agreed(cluster: &Cluster) -> usize {
     until("each rack's name stands for its node", || {
         (0..3).all(|member| (0..3).all(|rack| named(cluster, member, &format!("mymaster-rack{rack}")) == rack))
     });
@@ -102,7 +102,7 @@ fn a_node_that_is_cut_off_sends_its_clients_away() {
     until("the node names another one", || named(&cluster, old, "mymaster") != old);
     assert!(client.is_closed());
     assert!(cluster.client(old).ask("INFO replication").text().contains("role:slave"));
-    assert_ne!(master(&mut cluster.client(old)), cluster.members[old].node.address().to_string());
+    assert_ne!(master(&mut sentinel(&cluster, old)), cluster.members[old].node.address().to_string());
     lan.heal();
     assert_ne!(until_agreed(&cluster), old);
 }

@@ -138,7 +138,6 @@ impl World {
             redirects: false,
             client_port: 0,
             names_clients: false,
-            sentinel_names: Vec::new(),
             databases: Default::default(),
             timeout: TIMEOUT,
             outstanding_max: 10_000,

@@ -57,8 +57,6 @@ pub struct CoordinatorSettings {
     pub client_port: u16,
     /// `advertise_clients` says where clients reach this node. Otherwise it is the address at which they asked.
     pub names_clients: bool,
-    /// The names under which clients of Redis Sentinel ask for the cluster.
-    pub sentinel_names: Vec<String>,
     /// Time limit of the datastore for one request.
     pub timeout: Duration,
     /// Maximum number of requests in progress per worker. Further requests are refused.
@@ -117,7 +115,6 @@ pub struct Coordinator {
     caches: ClientCaches,
     /// The clients that have sent MONITOR.
     monitors: Vec<ClientId>,
-    sentinel: clients::sentinel::Listeners,
     lanes: Lanes,
     turns: Turns,
     message_groups: Vec<MessageGroup>,
@@ -141,7 +138,6 @@ impl Coordinator {
             hot_cache: HotCache::new(control.requests.hot_cache().cloned()),
             caches: ClientCaches::default(),
             monitors: Vec::new(),
-            sentinel: Default::default(),
             lanes: Lanes::default(),
             turns: Turns::default(),
             message_groups: Vec::new(),
@@ -394,7 +390,6 @@ impl Coordinator {
         // The datastore may have got other data in between.
         self.hot_cache.clear();
         self.end_pause(now, effects);
-        self.announce_switch(effects);
     }
 
     /// Returns true if writes are waiting for `on_state`.

@@ -25,7 +25,6 @@ pub fn coordinator(topology: &str, route: RouteSettings) -> Coordinator {
         redirects: false,
         client_port: 0,
         names_clients: false,
-        sentinel_names: Vec::new(),
         databases: Default::default(),
         timeout: Duration::from_secs(1),
         outstanding_max: 100,

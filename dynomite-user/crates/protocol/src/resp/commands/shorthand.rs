@@ -49,7 +49,7 @@ pub const fn cluster(name: &'static str, arity: i16) -> Command {
     node(name, arity).handler(Handler::Cluster)
 }
 
-/// A command of Redis Sentinel that this node answers.
+/// A command of Redis Sentinel that this node answers at `sentinel_listen`, and refuses at its other ports.
 pub const fn sentinel(name: &'static str, arity: i16) -> Command {
     node(name, arity).handler(Handler::Sentinel)
 }

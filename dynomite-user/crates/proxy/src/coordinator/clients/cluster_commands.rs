@@ -27,7 +27,7 @@ const DISABLED: &str = "This instance has cluster support disabled";
 
 /// The address at which the asking client reaches a node.
 #[derive(PartialEq, Eq)]
-pub(super) struct Endpoint {
+struct Endpoint {
     pub host: String,
     pub port: u16,
 }
@@ -115,7 +115,7 @@ impl Coordinator {
             .then(|| format!("MOVED {slot} {}:{}", there.host, there.port))
     }
 
-    pub(super) fn endpoint(&self, client: ClientId, node: PeerId, effects: &impl Effects) -> Endpoint {
+    fn endpoint(&self, client: ClientId, node: PeerId, effects: &impl Effects) -> Endpoint {
         let here = effects.addresses(client).1;
         let (own_host, port) = here.rsplit_once(':').unwrap_or_default();
         let port = port.parse().unwrap_or_default();
@@ -277,7 +277,7 @@ fn is_loopback(host: &str) -> bool {
 }
 
 /// Returns the 40 digits that identify a node. All nodes give the same ones.
-pub(super) fn id_of(node: &Node) -> Vec<u8> {
+fn id_of(node: &Node) -> Vec<u8> {
     let token = node.tokens.first().map_or(0, |token| token.0);
     sha(format!("{}/{}/{token}", node.datacenter, node.rack).as_bytes()).to_vec()
 }

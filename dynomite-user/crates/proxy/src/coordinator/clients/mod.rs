@@ -17,7 +17,6 @@ pub(crate) mod peer_requests;
 pub(crate) mod private;
 pub(crate) mod reply_queue;
 pub(crate) mod request_info;
-pub(crate) mod sentinel;
 pub(crate) mod series_replies;
 pub(crate) mod transactions;
 pub(crate) mod turns;
@@ -186,7 +185,6 @@ impl Coordinator {
     pub fn disconnect(&mut self, client: ClientId) {
         self.unblock_logged(client);
         self.end_monitor(client);
-        self.sentinel.forget(client);
         let Some(mut gone) = self.clients.get_mut(client.0 as usize).and_then(Option::take) else { return };
         self.caches.disconnect(gone.session.id());
         self.turns.end(gone.turn);

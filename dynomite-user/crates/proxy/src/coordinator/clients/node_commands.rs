@@ -64,7 +64,10 @@ impl Coordinator {
                 return Admission::Accepted;
             }
             Handler::Cluster => return self.on_cluster_command(client, request, now, effects),
-            Handler::Sentinel => return self.on_sentinel_command(client, request, effects),
+            Handler::Sentinel => {
+                let text = "unknown command 'sentinel'. Dynomite: send it to the port of sentinel_listen";
+                return self.refuse(client, request, text, effects);
+            }
             Handler::Monitor => return self.on_monitor(client, request, effects),
             Handler::AclLog => {
                 let (version, mut reply) = (state.session.version(), self.buffers.empty());

@@ -131,7 +131,6 @@ impl Coordinator {
             Stateful::Blocking if self.has_log() && !self.is_served_alone(client) && request.command.name == "wait" => {
                 return self.log_census(client, request, now, effects);
             }
-            Stateful::Subscribe(_) | Stateful::Unsubscribe(_) => self.note_sentinel_topics(client, request),
             Stateful::Blocking if !self.is_served_alone(client) && may_block(request) => {
                 return self.block_in_cluster(client, request, now, effects);
             }
@@ -299,7 +298,6 @@ impl Coordinator {
     /// Ends the client's transaction, watches and subscriptions.
     pub(crate) fn end_connection_state(&mut self, client: ClientId, effects: &mut impl Effects) {
         client_mut(&mut self.clients, client).into_iter().for_each(|state| state.begun = ConnectionState::default());
-        self.sentinel.forget(client);
         effects.drop_private(client);
         effects.drop_replica(client);
     }
