@@ -3,7 +3,6 @@
 
 // The daemon's own code, so that both read a file in the same way without a build of the daemon's library.
 #[path = "../../dynomite-user/crates/base/src/text_file.rs"]
-#[expect(dead_code, reason = "only the daemon reads PEM files")]
 mod text_file;
 #[path = "../../dynomite-user/src/config/parse/variables.rs"]
 #[cfg_attr(not(test), expect(dead_code, reason = "only the daemon warns"))]

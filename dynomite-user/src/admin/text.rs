@@ -30,16 +30,10 @@ pub fn as_json(document: String) -> String {
 fn object(fields: &Map<String, Value>) -> String {
     let (mut lines, mut tables) = (Vec::new(), String::new());
     collect(fields, "", &mut lines, &mut tables);
-    let width = lines.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
-    let mut text = String::new();
-    for (name, value) in lines {
-        // Writing to a string cannot fail.
-        let _ = writeln!(text, "{}", format!("{name:<width$}  {value}").trim_end());
-    }
-    text + &tables
+    aligned(&lines).concat() + &tables
 }
 
-fn collect(fields: &Map<String, Value>, prefix: &str, lines: &mut Vec<(String, String)>, tables: &mut String) {
+fn collect(fields: &Map<String, Value>, prefix: &str, lines: &mut Vec<Vec<String>>, tables: &mut String) {
     for (name, value) in fields {
         let name = format!("{prefix}{name}");
         match value {
@@ -47,7 +41,7 @@ fn collect(fields: &Map<String, Value>, prefix: &str, lines: &mut Vec<(String, S
             Value::Array(rows) if rows.iter().any(Value::is_object) => {
                 let _ = write!(tables, "\n{name}\n{}", table(rows));
             }
-            value => lines.push((name, cell(value))),
+            value => lines.push(vec![name, cell(value)]),
         }
     }
 }
@@ -67,13 +61,18 @@ fn table(rows: &[Value]) -> String {
     let body =
         rows.iter().map(|row| titles.iter().map(|title| row.get(title).map_or_else(String::new, cell)).collect());
     let lines: Vec<Vec<String>> = std::iter::once(head).chain(body).collect();
-    let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..titles.len()).map(width).collect();
+    aligned(&lines).concat()
+}
+
+/// Returns a line for each row, with its line end and aligned columns. All rows have the same number of cells.
+pub(super) fn aligned(rows: &[Vec<String>]) -> Vec<String> {
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths: Vec<usize> = (0..rows.first().map_or(0, Vec::len)).map(width).collect();
     let line = |cells: &Vec<String>| {
         let cells = cells.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
         format!("{}\n", cells.collect::<Vec<_>>().join("  ").trim_end())
     };
-    lines.iter().map(line).collect()
+    rows.iter().map(line).collect()
 }
 
 /// Clients choose the names of keys: nothing of them may control the terminal.

@@ -2,10 +2,8 @@
 
 use std::path::Path;
 
-use dynomite_base::text_file;
-
 use super::nodes::LineOf;
-use super::passwords::{FILE_BYTES_MAX, PasswordFile};
+use super::passwords::{PasswordFile, Passwords};
 use super::problem::Problem;
 use super::{Config, LoadedConfig};
 
@@ -59,11 +57,9 @@ impl Config {
 
 /// A secret has one line. Its line end and empty lines around it are not a part of it.
 fn from_file(path: &Path) -> Result<String, String> {
-    let text = text_file::read(path, FILE_BYTES_MAX).map_err(|why| format!("names {}, which {why}", path.display()))?;
-    let text = text.trim_matches('\n');
-    match text.is_empty() || text.contains('\n') {
-        true => Err(format!("must have one line: {}", path.display())),
-        false => Ok(text.to_owned()),
+    match Passwords::read(path)? {
+        Passwords { current, next: None } => Ok(current),
+        Passwords { next: Some(_), .. } => Err(format!("must have one line: {}", path.display())),
     }
 }
 

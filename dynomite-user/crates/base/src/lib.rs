@@ -20,13 +20,7 @@ pub use stats::{DaemonReason, Histogram, MissedWrite, PeerStat, PeerStats, Regis
 pub use value_error::ValueError;
 
 /// Returns the bytes as lowercase hexadecimal digits.
-pub fn hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
-}
+pub use base16ct::lower::encode_string as hex;
 
 /// The version, as shown by `-V` and in the stats document.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

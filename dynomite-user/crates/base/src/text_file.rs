@@ -1,22 +1,18 @@
 //! Reads the text files that people write: the configuration, seeds, users, secrets and certificates.
-//! Owns: the size limit, the encoding (UTF-8 or UTF-16, with or without byte order marks) and line ends. Callers get
-//! UTF-8 in which every line ends with `\n` alone.
+//! Owns: the size limit, the encoding (UTF-8, or what a byte order mark says) and line ends. Callers get UTF-8 in which
+//! every line ends with `\n` alone.
 
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
+
+use encoding_rs::{Encoding, UTF_8};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Returns the text of a file. The error continues a sentence that starts with the path, and shows no content.
 pub fn read(path: &Path, bytes_max: usize) -> Result<String, String> {
     decode(&read_bytes(path, bytes_max)?)
-}
-
-/// Like `read`, for formats that ignore the text around their data (PEM). That text may have any encoding.
-pub fn read_lossy(path: &Path, bytes_max: usize) -> Result<String, String> {
-    let bytes = read_bytes(path, bytes_max)?;
-    Ok(decode(&bytes).unwrap_or_else(|_| plain_lines(&String::from_utf8_lossy(&bytes))))
 }
 
 /// Does not rely on the size in the metadata, which is zero for pipes and devices.
@@ -31,31 +27,27 @@ pub fn read_bytes(path: &Path, bytes_max: usize) -> Result<Vec<u8>, String> {
 
 /// Returns the text in the bytes of a file.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
-    let text = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err("is UTF-32: save it as UTF-8".to_owned()),
-        // Without a byte order mark, UTF-16 shows in the zero half of the first two characters.
-        [0xff, 0xfe, ..] | [1..=127, 0, 1..=127, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
-        [0xfe, 0xff, ..] | [0, 1..=127, 0, 1..=127, ..] => utf16(bytes, u16::from_be_bytes)?,
-        _ => String::from_utf8(bytes.to_vec()).map_err(|error| {
-            let line = bytes[..error.utf8_error().valid_up_to()].split(|byte| *byte == b'\n').count();
-            format!("is not UTF-8 in line {line}: save it as UTF-8")
-        })?,
-    };
-    Ok(plain_lines(&text))
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-    text.ok_or_else(|| "starts as UTF-16 and does not continue so: save it as UTF-8".to_owned())
-}
-
-/// Any line may start with a byte order mark, because files are joined with `cat`.
-fn plain_lines(text: &str) -> String {
-    let line_end = if text.contains('\n') { '\n' } else { '\r' };
-    let lines = text.split(line_end).map(|line| line.trim_start_matches(BYTE_ORDER_MARK).trim_end_matches('\r'));
-    lines.collect::<Vec<_>>().join("\n")
+    let (encoding, mark_bytes) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
+    let (text, is_malformed) = encoding.decode_without_bom_handling(&bytes[mark_bytes..]);
+    for (number, line) in (1..).zip(text.lines()) {
+        if line.contains('\0') {
+            return Err(
+                "has zero bytes, as in UTF-32 or in UTF-16 without a byte order mark: save it as UTF-8".to_owned()
+            );
+        }
+        if is_malformed && line.contains(char::REPLACEMENT_CHARACTER) {
+            return Err(format!("is not {} in line {number}: save it as UTF-8", encoding.name()));
+        }
+        if line.contains('\r') {
+            return Err(format!(
+                "has a carriage return without a line feed in line {number}: end lines with LF or CRLF"
+            ));
+        }
+        if line.starts_with(BYTE_ORDER_MARK) {
+            return Err(format!("has a byte order mark in line {number}, as after joining files: delete that mark"));
+        }
+    }
+    Ok(text.replace("\r\n", "\n"))
 }
 
 #[cfg(test)]
@@ -68,20 +60,30 @@ mod tests {
 
     #[test]
     fn every_encoding_and_line_end_gives_the_same_text() {
-        for text in ["ab\nü\n", "ab\r\nü\r\n", "ab\rü\r", "ab\r\r\nü\n", "\u{feff}ab\r\n\u{feff}ü\r\n"] {
-            for bytes in [text.as_bytes().to_vec(), as_utf16(text, u16::to_le_bytes), as_utf16(text, u16::to_be_bytes)]
-            {
+        for text in ["ab\nü\n", "ab\r\nü\r\n", "ab\r\nü\n"] {
+            let marked = format!("\u{feff}{text}");
+            let utf16 = [as_utf16(&marked, u16::to_le_bytes), as_utf16(&marked, u16::to_be_bytes)];
+            for bytes in [text.into(), marked.into_bytes()].into_iter().chain(utf16) {
                 assert_eq!(decode(&bytes).as_deref(), Ok("ab\nü\n"), "{bytes:?}");
             }
         }
     }
 
     #[test]
-    fn other_encodings_are_named() {
-        let check = |bytes: &[u8], wanted: &str| assert_eq!(decode(bytes), Err(format!("{wanted}: save it as UTF-8")));
+    fn the_error_for_any_other_form_names_the_cause() {
+        let check = |bytes: &[u8], wanted: &str| {
+            let why = decode(bytes).unwrap_err();
+            assert!(why.contains(wanted), "{bytes:?}: {why}");
+        };
         check(b"a\nb\xfc\n", "is not UTF-8 in line 2");
-        check(b"\xff\xfe\0\0a\0\0\0", "is UTF-32");
-        check(b"\xff\xfea\0b", "starts as UTF-16 and does not continue so");
+        check(b"\xff\xfe\0\0a\0\0\0", "UTF-32");
+        check(b"\0\0\xfe\xff\0\0\0a", "UTF-32");
+        check(b"\xff\xfea\0b", "is not UTF-16LE in line 1");
+        check(&as_utf16("ab\nü\n", u16::to_le_bytes), "UTF-16 without a byte order mark");
+        check(&as_utf16("ab\nü\n", u16::to_be_bytes), "UTF-16 without a byte order mark");
+        check(b"a\rb\r", "carriage return without a line feed in line 1");
+        check(b"a\nb\r\r\n", "carriage return without a line feed in line 2");
+        check("\u{feff}a\n\u{feff}b\n".as_bytes(), "byte order mark in line 2");
     }
 
     #[test]

@@ -86,12 +86,15 @@ impl Files {
 /// Inode, size, and time of the last change.
 type TlsFileStamp = (u64, u64, i64, i64);
 
-/// Returns the text of a PEM file with every `-----BEGIN` at the start of a line. The parser would silently skip a block that
-/// is indented, or that follows a file without a final line end.
+/// Returns the text of a PEM file, without empty lines and trailing blanks. A block must begin at the start of a line,
+/// because the parser would silently skip it otherwise.
 pub fn pem_text(path: &Path) -> Result<String, String> {
-    let text = text_file::read_lossy(path, PEM_BYTES_MAX).map_err(|why| format!("{} {why}", path.display()))?;
-    let text = text.replace("----------BEGIN ", "-----\n-----BEGIN ");
-    Ok(text.lines().map(str::trim).filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect())
+    let text = text_file::read(path, PEM_BYTES_MAX).map_err(|why| format!("{} {why}", path.display()))?;
+    if let Some(index) = text.lines().position(|line| line.rfind("-----BEGIN ").is_some_and(|at| at > 0)) {
+        let (path, number) = (path.display(), index + 1);
+        return Err(format!("{path} has text or blanks before -----BEGIN in line {number}: begin a new line there"));
+    }
+    Ok(text.lines().map(str::trim_end).filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect())
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
@@ -299,20 +302,21 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a file");
         let [one, two] = [(); 2].map(|()| Authority::create().certificate);
         let utf16 = format!("\u{feff}{one}{two}").encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for bytes in [
-            format!("\u{feff}{one}\u{feff}{two}").replace('\n', "\r\n").into_bytes(),
-            format!("{}{two}", one.trim_end()).into_bytes(),
-            format!("  {}{two}", one.replace('\n', " \n  ")).into_bytes(),
-            [b"# Z\xfcrich\n", one.as_bytes(), two.as_bytes()].concat(),
-            utf16,
+        for (bytes, wanted) in [
+            (format!("\u{feff}{one}{two}").replace('\n', "\r\n").into_bytes(), Ok(2)),
+            (format!("# Zürich\n{one}{two}").replace('\n', " \t\n").into_bytes(), Ok(2)),
+            (utf16, Ok(2)),
+            (format!("\u{feff}{one}\u{feff}{two}").into_bytes(), Err("has a byte order mark in line")),
+            (format!("{}{two}", one.trim_end()).into_bytes(), Err("before -----BEGIN in line")),
+            (format!("  {one}{two}").into_bytes(), Err("before -----BEGIN in line 1:")),
+            ([b"# Z\xfcrich\n", one.as_bytes(), two.as_bytes()].concat(), Err("is not UTF-8 in line 1")),
         ] {
             fs::write(file.path(), &bytes).expect("written");
-            assert_eq!(
-                certificates(file.path()).and_then(|all| roots(file.path(), &all)).map(|roots| roots.len()),
-                Ok(2),
-                "{}",
-                bytes.escape_ascii()
-            );
+            let found = certificates(file.path()).and_then(|all| roots(file.path(), &all)).map(|roots| roots.len());
+            match wanted {
+                Ok(count) => assert_eq!(found, Ok(count), "{}", bytes.escape_ascii()),
+                Err(cause) => assert!(found.as_ref().is_err_and(|why| why.contains(cause)), "{cause}: {found:?}"),
+            }
         }
         assert_eq!(pem_text(Path::new("/dev/zero")), Err(format!("/dev/zero is longer than {PEM_BYTES_MAX} bytes")));
     }

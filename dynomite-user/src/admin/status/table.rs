@@ -9,7 +9,7 @@ use super::members::{MemberRow, NodeReport};
 use super::units::{bytes, duration};
 use crate::admin::api::{self, Comparison, Healing, LogStatus};
 use crate::admin::check::advice;
-use crate::admin::text::{printable, readable};
+use crate::admin::text::{aligned, printable, readable};
 
 const LEGEND: &str = "U up, D down; N normal, J joining, B being rebuilt, S standby, W writes only, R resuming, L leaving, X left, ! refused by the cluster; ? and -: its stats port does not answer\n";
 const TITLES: [&str; 14] = [
@@ -30,24 +30,16 @@ const TITLES: [&str; 14] = [
 ];
 
 pub fn text(members: &[MemberRow]) -> String {
-    let rows: Vec<[String; TITLES.len()]> = members.iter().map(row).collect();
-    let width = |column: usize| {
-        let texts = rows.iter().map(|row| row[column].chars().count());
-        texts.chain([TITLES[column].len()]).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..TITLES.len()).map(width).collect();
-    let line = |cells: &[&str]| {
-        let cells = cells.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
-        format!("{}\n", cells.collect::<Vec<_>>().join("  ").trim_end())
-    };
+    let rows = std::iter::once(TITLES.map(str::to_owned)).chain(members.iter().map(row));
+    let lines = aligned(&rows.map(Vec::from).collect::<Vec<_>>());
     let mut out = String::from(LEGEND);
     let mut datacenter = None;
-    for (member, row) in members.iter().zip(&rows) {
+    for (member, line) in members.iter().zip(&lines[1..]) {
         if datacenter != Some(&member.datacenter) {
             datacenter = Some(&member.datacenter);
-            let _ = write!(out, "\nDatacenter {}\n{}", member.datacenter, line(&TITLES));
+            let _ = write!(out, "\nDatacenter {}\n{}", member.datacenter, lines[0]);
         }
-        out.push_str(&line(&row.each_ref().map(String::as_str)));
+        out.push_str(line);
     }
     let reports = members.iter().filter_map(|member| member.report.as_ref());
     let mismatches: BTreeSet<&String> =

@@ -419,13 +419,7 @@ pub fn hashed(password: &str) -> String {
 }
 
 fn parse_hash(text: &str) -> Result<Hash, String> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16).filter(|_| !byte.is_ascii_uppercase());
-    let digits: Option<Vec<u32>> = text.as_bytes().iter().map(digit).collect();
-    let bytes = digits.map(|digits| {
-        digits.chunks(2).map(|pair| pair.iter().fold(0, |byte, d| byte << 4 | *d as u8)).collect::<Vec<u8>>()
-    });
-    let is_whole = text.len() == 2 * SHA256_OUTPUT_LEN;
-    bytes.filter(|_| is_whole).and_then(|bytes| bytes.try_into().ok()).ok_or_else(|| {
+    base16ct::lower::decode_vec(text).ok().and_then(|bytes| bytes.try_into().ok()).ok_or_else(|| {
         let is_text = !text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let hint = if is_text { "; a comment after rules starts with '# '" } else { "" };
         format!("the hash of a password must have 64 lowercase hexadecimal digits{hint}")
