@@ -35,8 +35,6 @@ impl MembersFile {
 
     /// `None`: there is no file. The error says why it cannot be used.
     pub fn load(&self) -> Result<Option<(Vec<Seed>, FormerMembers)>, String> {
-        // Version 1 has no checksum, but the end of its last line shows whether it is cut. An empty file may be cut, too.
-        let is_of_version_1 = |text: &str| !text.starts_with('#') && text.ends_with('\n');
         let parse = |text: String| match list::parse(text.as_bytes()) {
             Ok(list) if list.refused.is_empty() => Ok((list.seeds, FormerMembers::parse(&text))),
             Ok(list) => {
@@ -44,7 +42,8 @@ impl MembersFile {
             }
             Err(why) => Err(format!("{} is damaged: {why}", self.path.display())),
         };
-        let saved = state_file::load(&self.path, is_of_version_1).and_then(|text| text.map(parse).transpose())?;
+        let saved = state_file::load(&self.path, dynomite_stored::members::is_of_version_1)
+            .and_then(|text| text.map(parse).transpose())?;
         // A member that had the address of this node is learned again, with its new one.
         let is_free = |seed: &Seed| {
             self.configured.find(&seed.host, seed.port).is_none()

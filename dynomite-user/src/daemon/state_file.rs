@@ -42,7 +42,7 @@ pub fn path_of_rack(config: &Config, prefix: &str) -> Option<PathBuf> {
 }
 
 /// Returns the content of a text file. `None`: there is no file. The error says why it cannot be used.
-/// `is_unchecked`: recognises a file that an older release has written without a checksum.
+/// `is_unchecked`: recognises a whole file of version 1, which has no checksum.
 pub fn load(path: &Path, is_unchecked: fn(&str) -> bool) -> Result<Option<String>, String> {
     let Some(all) = read(path).map_err(|error| format!("{}: {error}", path.display()))? else { return Ok(None) };
     match all.split_once('\n') {

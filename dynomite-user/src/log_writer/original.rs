@@ -16,7 +16,7 @@ fn describe(file: &Metadata) -> String {
     format!("{} {}\n", file.ino(), created.as_nanos())
 }
 
-/// A directory without the file is one of an earlier release, and counts as the original.
+/// A directory without the file counts as the original.
 pub fn is_copy(directory: &Path) -> bool {
     let path = directory.join(TAG);
     fs::metadata(&path).is_ok_and(|file| fs::read(&path).ok() != Some(describe(&file).into_bytes()))

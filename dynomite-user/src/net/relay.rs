@@ -1,4 +1,4 @@
-//! Lets `dynomite backup`, or a joining node of an earlier release, replicate this node's datastore through the peer port.
+//! Lets `dynomite backup` replicate this node's datastore through the peer port.
 //! Owns: the bytes on their way, and which commands may pass. Each connection has a thread of its own, because copies are large and
 //! the workers have others to serve.
 

@@ -246,7 +246,9 @@ fn read_plan(root: &Path) -> anyhow::Result<Option<Plan>> {
     }
     let read = || -> anyhow::Result<Plan> {
         let text = dynomite_base::text_file::read(&path, 16 << 20).map_err(anyhow::Error::msg)?;
-        let mut plan: Plan = serde_json::from_str(&text)?;
+        let mut document = serde_json::from_str(&text)?;
+        dynomite_stored::plan::migrate(&mut document);
+        let mut plan: Plan = serde_json::from_value(document)?;
         ensure!(plan.format == FORMAT, "it has format {}, and this program knows format {FORMAT}", plan.format);
         dynomite_stored::options::migrate(&mut plan.options).map_err(anyhow::Error::msg)?;
         Ok(plan)
@@ -254,18 +256,10 @@ fn read_plan(root: &Path) -> anyhow::Result<Option<Plan>> {
     read().map(Some).with_context(|| format!("{} cannot be used", path.display()))
 }
 
-/// Returns the cluster's hash prefix if that looks like a list. Release 0.2.0 wrote `--set hash_prefixes=[…]` into the nodes'
-/// files as one prefix, and later releases write it as a list, from the same text in the plan.
+/// Returns the cluster's hash prefix if that looks like a list.
 fn literal_prefix(plan: &Plan, root: &Path) -> Option<String> {
-    let value = plan.options.get("hash_prefixes")?;
-    let prefixes = match plan.nodes.iter().find_map(|node| node_config(&node.host, root)) {
-        Some(config) => config.partitioner.prefixes,
-        // The nodes' files are deleted. Later releases give each Redis cluster `strict_script_keys`.
-        None if plan.has_memcached() || plan.options.contains_key("strict_script_keys") => return None,
-        None if value.starts_with("[\"[") => serde_json::from_str(value).ok()?,
-        None => vec![value.clone()],
-    };
-    prefixes.into_iter().find(|prefix| prefix.starts_with('['))
+    let of_nodes = || Some(plan.nodes.iter().find_map(|node| node_config(&node.host, root))?.partitioner.prefixes);
+    dynomite_stored::plan::literal_prefix(&plan.options, plan.has_memcached(), of_nodes)
 }
 
 fn new_plan(args: &Args, root: &Path) -> anyhow::Result<Plan> {

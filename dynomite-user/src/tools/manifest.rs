@@ -26,7 +26,6 @@ pub struct Manifest {
     /// The first database of the RDB files that the cluster has served.
     pub database: u32,
     /// The number of served databases.
-    #[serde(default = "one")]
     pub databases: u8,
     pub hash: String,
     pub hash_tag: Option<[u8; 2]>,
@@ -45,10 +44,6 @@ pub struct Range {
     pub tokens: Vec<u32>,
     /// `redis` or `valkey`, and its version.
     pub datastore: String,
-}
-
-fn one() -> u8 {
-    1
 }
 
 fn checksum(path: &Path) -> io::Result<String> {
@@ -115,9 +110,10 @@ impl Backup {
             [bytes].into_iter().chain(plain).find(is_original).ok_or_else(|| damaged(name))
         };
         let text = text_file::decode(&read_text(MANIFEST)?).map_err(|why| anyhow!("{MANIFEST} {why}"))?;
-        let document: serde_json::Value = serde_json::from_str(&text).context(MANIFEST)?;
+        let mut document: serde_json::Value = serde_json::from_str(&text).context(MANIFEST)?;
         let format = &document["format"];
         ensure!(*format == FORMAT, "it has format {format}, and this program knows format {FORMAT}");
+        dynomite_stored::manifest::migrate(&mut document);
         let manifest: Manifest = serde_json::from_value(document).context(MANIFEST)?;
         for Range { file, .. } in &manifest.ranges {
             let wanted = sum_of(file)?;

@@ -40,7 +40,7 @@ pub fn save(config: &Config, member: &MemberRow, path: &Path) -> anyhow::Result<
     (&mut connection).take(length + 2).read_to_string(&mut info)?;
     let version = |name: &str| Some(format!("{name} {}", value_of(&info, &format!("{name}_version"))?));
     ask(&mut connection, &["REPLCONF", "capa", "eof"])?;
-    // Valkey assumes an old replica otherwise, and fails at a value that the old format lacks. Earlier releases refuse the word.
+    // Valkey assumes an old replica otherwise, and fails at a value that the old format lacks.
     if let Some(version) = value_of(&info, "valkey_version") {
         send(&mut connection, &["REPLCONF", "version", &version])?;
         line(&mut connection)?;

@@ -33,7 +33,7 @@ pub(crate) fn marker_of(Place { datacenter, rack, token }: &Place) -> String {
     format!("dyn_o_mite:joining:{datacenter}:{rack}:{}", token.0)
 }
 
-/// An earlier release fills a datastore with REPLICAOF, and may have been stopped during that.
+/// Returns true if the datastore follows another one, as after a fill by REPLICAOF that was interrupted.
 pub(crate) fn is_replica(datastore: &mut Conversation) -> io::Result<bool> {
     Ok(value_of(&datastore.ask(&["INFO", "replication"])?, "role").as_deref() == Some("slave"))
 }

@@ -21,10 +21,8 @@ pub struct Plan {
     pub name: String,
     pub tls: bool,
     pub password: bool,
-    /// The cluster has a token even without `password`. Releases up to 0.3.0 created the two only together.
-    #[serde(default)]
+    /// The cluster has a token even without `password`.
     pub admin_token: bool,
-    #[serde(default)]
     pub bind: Bind,
     /// The stamp of the cluster's newest removal that the plan has followed. A host may have been added again since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -93,7 +91,7 @@ pub enum Bind {
     Ipv4,
     /// At all its IPv6 and IPv4 addresses
     Ipv6,
-    /// Only at the address that the host finds for its name, as with releases up to 0.3.0
+    /// Only at the address that the host finds for its name
     #[default]
     Name,
 }

@@ -1,4 +1,4 @@
-//! The words of every call are those of release fac568f, and parse to the same call.
+//! The words of every call stay as other nodes expect them, and parse to the same call.
 
 use std::time::Duration;
 

@@ -19,7 +19,7 @@ impl Gossip {
         let topology = membership.topology();
         let Some(sender) = table.first().filter(|sender| is_newcomer(sender, topology)) else { return false };
         let working: Vec<_> = topology.nodes().skip(1).filter(|(_, node)| self.cluster.is_up(node)).collect();
-        // A member of an earlier release hears of a node only after that has its range.
+        // A member without that feature, such as a C node, hears of a node only after that has its range.
         let all_admit = working.iter().all(|(id, _)| {
             membership
                 .record(*id)
