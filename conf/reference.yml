@@ -44,19 +44,14 @@ dyn_o_mite:
   # Live
   # stats_names: [node1.example.com]
 
-  # A request that changes the node at stats_listen must send this token, as `Authorization: Bearer TOKEN`.
-  # Environment variables are expanded as in requirepass.
+  # A request at stats_listen that changes the node or reads the names of keys must send this token, as `Authorization:
+  # Bearer TOKEN`. Environment variables are expanded as in requirepass.
   # Live
   # admin_token: ${ADMIN_TOKEN}
 
-  # A file of at most 64 KiB whose only line is admin_token. stats_token_file is another name for this option.
+  # A file of at most 64 KiB whose only line is admin_token.
   # Live
   # admin_token_file: /etc/dynomite/admin_token
-
-  # stats_listen shows the names of keys only to requests that may change the node. This option needs
-  # admin_token or stats_tls. `dynomite init` sets it.
-  # true or false. Live
-  protect_key_names: false
 
   # stats_listen also serves HTTPS. Changes from other hosts then need HTTPS, and a client certificate or
   # admin_token. The node reads changed files again.
@@ -76,10 +71,6 @@ dyn_o_mite:
   # this machine or with admin_token, off: not at all. Paths below /v1 are not affected.
   # One of: any, local, off. Live
   stats_legacy: local
-
-  # /metrics also has the names and labels of the first release. Set it to false unless a query needs them.
-  # true or false. Live
-  legacy_metrics: true
 
   # How long a node serves on after it was asked to stop or to leave. /readyz answers 503 meanwhile, so that
   # load balancers send clients elsewhere.
@@ -211,15 +202,13 @@ dyn_o_mite:
   # log_bytes_max: 268435456
 
   # The size up to which the log's files keep entries for an absent replica, and since the datastore's last
-  # RDB save. Unset: log_bytes_max if that is set, and otherwise 8 GB. The log never takes more than half of
-  # the room that its file system has for it.
+  # RDB save. The log never takes more than half of the room that its file system has for it.
   # Bytes, 1048576 to 1125899906842624. Live
-  # log_disk_bytes_max: 8589934592
+  log_disk_bytes_max: 8589934592
 
   # Where the node saves its log or hints, the members, their tokens and the cluster identity. Hints are saved
   # within a second. If unset, the node uses systemd's StateDirectory=, or else only memory: a stopping node
-  # then passes its hints to a peer, and a killed node loses them. hints_directory is another name for this
-  # option.
+  # then passes its hints to a peer, and a killed node loses them.
   # state_directory: /var/lib/dynomite
 
   # The memory for hints, which name the keys whose writes a replica has missed. Beyond it, that replica is
@@ -347,13 +336,6 @@ dyn_o_mite:
   # One of: dc_one, dc_quorum, dc_safe_quorum, dc_each_safe_quorum. Live
   write_consistency: dc_one
 
-  # The node stores a timestamp with each write. GET, HGET, SISMEMBER and ZSCORE read all racks, return the
-  # newest value, and repair the other replicas. KEYS and SCAN show the keys that hold timestamps, such as
-  # ._add-set. This option needs Redis and both levels above dc_one, and is unsafe for locks: see
-  # docs/plain.md.
-  # true or false. Live
-  read_repairs_enabled: false
-
   # Which other replicas are asked for a dc_one read when the owner in this rack is down.
   # One of: off, racks, datacenters. Live
   read_failover: racks
@@ -381,7 +363,7 @@ dyn_o_mite:
   # 1 to 255
   remote_peer_connections: 1
 
-  # Requests a second on one connection to another datacenter. 0: no limit.
+  # Requests a second on one connection to another datacenter. The log is not limited. 0: no limit.
   # 0 to 2147483647
   conn_msg_rate: 50000
 
@@ -531,8 +513,8 @@ dyn_o_mite:
   # docs/hot-keys.md.
   hot_keys:
 
-    # auto: the cache is on if the datastore has CLIENT TRACKING (Redis 6, not memcached) and
-    # read_repairs_enabled is false. off: the datastore serves every read.
+    # auto: the cache is on if the datastore has CLIENT TRACKING (Redis 6, not memcached). off: the datastore
+    # serves every read.
     # One of: auto, off
     mode: off
 
@@ -593,11 +575,6 @@ dyn_o_mite:
     # 0 to 2147483647
     busy_clients_max: 8
 
-    # The daemon's shared connections to a local datastore bypass TCP. That speeds up some loads, but slows
-    # down large writes.
-    # true or false
-    shortcut: false
-
     # auto: clients on this host bypass TCP, which changes their sockets: see docs/local-route.md. On Linux
     # 5.10 and 6.1 only requests bypass TCP, and on 7.3 replies do too, if the self-test passes. On 6.18.44
     # the route stays off, because a client that polls FIONREAD (Java's available()) would hang.
@@ -610,7 +587,7 @@ dyn_o_mite:
     # socket outside it is changed. Found from the mount table when not given.
     # cgroup: /sys/fs/cgroup
 
-  # --- Accepted from older files, without effect
+  # --- Accepted from the files of C Dynomite, without effect
   # stats_interval: metrics are always current
   # dyn_read_timeout: timeout is what counts
   # dyn_write_timeout: timeout is what counts
@@ -618,6 +595,5 @@ dyn_o_mite:
   # dyn_connections: local_peer_connections and remote_peer_connections are what counts
   # distribution: keys are distributed by token
   # server_connections: datastore_connections is what counts
-  # fill_bytes_per_second: heal_keys_per_second limits a join
   # recon_key_file: there is no reconciliation
   # recon_iv_file: there is no reconciliation
