@@ -154,15 +154,16 @@ fn count_wait(slot: &Slot) {
 
 #[inline(always)]
 fn head(ctx: &SkMsgContext, slot: &Slot, size: u32) -> ReplyHead {
+    const ABSENT: u32 = 256;
     let byte = |at: u32| {
         let (data, end) = (ctx.data(), ctx.data_end());
         // The place must be small enough for a verifier to follow; heads are within it.
         let at = within::<1024>(at);
-        if data + at + 1 > end {
-            return None;
-        }
-        // SAFETY: checked just now against the message's end.
-        Some(unsafe { *((data + at) as *const u8) })
+        // SAFETY: read only if it is before the message's end.
+        let value = if data + at + 1 > end { ABSENT } else { u32::from(unsafe { *((data + at) as *const u8) }) };
+        // For a plain `None`, LLVM computes with whatever is in the byte's register, and that may be a pointer
+        // ("pointer arithmetic with <<= operator prohibited", 5.10 to 6.12).
+        u8::try_from(within::<512>(value)).ok()
     };
     match CONFIG.get(0) {
         Some(config) if config.table.protocol == 0 => peek::resp_reply(size, byte),
