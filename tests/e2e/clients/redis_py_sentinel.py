@@ -20,5 +20,7 @@ while time.monotonic() < deadline:
             break
     except redis.ConnectionError as error:
         print(error, file=sys.stderr)
-        errors += 1
+        # The sentinels name a dead node for a moment. A connection that it refuses has carried no request.
+        if "Connection refused" not in str(error):
+            errors += 1
 print(done, errors)

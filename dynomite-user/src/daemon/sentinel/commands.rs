@@ -17,6 +17,8 @@ use super::view::{Name, View};
 use crate::daemon::cluster::Cluster;
 
 const SWITCH: &[u8] = b"+switch-master";
+/// Precedes each switch, because node-redis does not listen for `SWITCH`.
+const DOWN: &[u8] = b"+sdown";
 /// Sentinel has about 40 channels.
 const SUBSCRIPTIONS_MAX: usize = 64;
 
@@ -276,12 +278,15 @@ impl<'a> Client<'a> {
         };
         for (name, old, new) in view.switches(before) {
             let (old, new) = (self.address_of(old), self.address_of(new));
-            let text = format!("{} {} {} {} {}", name.text, old.host, old.port, new.host, new.port);
-            if self.channels.contains(SWITCH) {
-                push(&[b"message", SWITCH, text.as_bytes()]);
-            }
-            for pattern in self.patterns.iter().filter(|pattern| glob::matches(pattern, SWITCH)) {
-                push(&[b"pmessage", pattern, SWITCH, text.as_bytes()]);
+            let down = format!("master {} {} {}", name.text, old.host, old.port);
+            let switch = format!("{} {} {} {} {}", name.text, old.host, old.port, new.host, new.port);
+            for (channel, text) in [(DOWN, down), (SWITCH, switch)] {
+                if self.channels.contains(channel) {
+                    push(&[b"message", channel, text.as_bytes()]);
+                }
+                for pattern in self.patterns.iter().filter(|pattern| glob::matches(pattern, channel)) {
+                    push(&[b"pmessage", pattern, channel, text.as_bytes()]);
+                }
             }
         }
     }
