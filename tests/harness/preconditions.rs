@@ -56,6 +56,15 @@ impl Cluster {
             }
         }
     }
+
+    /// Waits until the first member leads, as one shard prefers. A fault of a leader may fail the requests that it has, so
+    /// a test that allows no error needs to know which members are followers.
+    #[track_caller]
+    pub fn until_first_leads(&self) {
+        if self.members[0].node.has_log() {
+            until("the first member leads", || self.until_led() == 0);
+        }
+    }
 }
 
 /// Returns true if the node has plain replication, and a test may talk to its peer port.

@@ -142,6 +142,8 @@ impl Links {
             if let Some(peer) = link.peer {
                 let name = writer.name_of(peer);
                 tracing::info!("a link of the log is closed, because {name} has been silent for {SILENCE_MAX:?}");
+                // The kernel would go on sending calls whose clients now get an error.
+                link.pipe.stream().forget_unsent();
             } else if link.pipe.is_connected()
                 && let Some(dials) = link.dialled.and_then(|id| self.dials.get_mut(&id))
             {

@@ -17,12 +17,21 @@ fn quorum(shape: Shape) -> Shape {
     super::log_rings::at_quorum(shape).line("timeout: 500")
 }
 
+/// Returns true for the error of a node that is cut off. The log names the lost link if the request was on its way to the leader.
+fn lacks_majority(error: &str, has_log: bool, level: &str) -> bool {
+    match has_log {
+        true => error.contains("Failed to achieve Quorum (") || error.ends_with("Peer Node refused connection"),
+        false => error.contains(&format!("{level} needs 2 of 3")),
+    }
+}
+
 /// Longer than any request may take: the timeout, the additional time for a peer, and the delays of a busy machine.
 const SLOWEST: Duration = Duration::from_millis(2500);
 
 #[test]
 fn a_rack_that_is_cut_off_is_not_missed_at_quorum_and_knows_that_it_is_alone() {
     let Some((lan, mut cluster)) = start(quorum(Shape::redis(1, 3, 1))) else { return };
+    cluster.until_first_leads();
     let load = under_load(&mut cluster, &[0, 1], |cluster, load| {
         for _ in 0..2 {
             lan.split(&[2]);
@@ -70,19 +79,16 @@ fn a_node_relays_the_log_for_a_neighbour_that_reaches_no_other_rack() {
 fn clients_in_a_minority_partition_get_errors_in_time() {
     let Some((lan, mut cluster)) = start(quorum(Shape::redis(1, 3, 1))) else { return };
     // With the log, each request waits for a leader until its timeout.
-    let (errors, reason) = match cluster.members[2].node.has_log() {
-        true => (10, "Failed to achieve Quorum ("),
-        false => (200, "DC_QUORUM needs 2 of 3"),
-    };
+    let has_log = cluster.members[2].node.has_log();
     let load = under_load(&mut cluster, &[2], |cluster, load| {
         lan.split(&[2]);
-        load.until_errors(errors);
+        load.until_errors(if has_log { 10 } else { 200 });
         lan.heal();
         cluster.until_connected();
         load.until_answered(500);
     });
     // A node is connected, or not read yet, when the network is back.
-    let says_so = |error: &&String| error.contains(": ERR ") && error.contains(reason);
+    let says_so = |error: &&String| error.contains(": ERR ") && lacks_majority(error, has_log, "DC_QUORUM");
     let errors = load.errors();
     assert!(errors.iter().all(|error| says_so(&error)), "{:?}", errors.iter().find(|error| !says_so(error)));
     assert!(load.slowest() < SLOWEST, "an answer took {:?}", load.slowest());
@@ -114,32 +120,32 @@ fn a_datacenter_that_is_cut_off_goes_on_by_itself() {
     }
 }
 
-/// A node is cut off and its client gets an error for a write; the client writes through another node. When the network is
-/// back TCP would deliver the first write behind the second.
+/// With the default timeout, the log has reset its silent links when the error comes. Member 0 leads, and member 2 follows.
 #[test]
 fn a_write_that_failed_does_not_come_behind_a_later_one() {
-    let Some((lan, cluster)) =
-        start(Shape::redis(1, 3, 1).line("write_consistency: dc_safe_quorum").line("timeout: 500"))
-    else {
-        return;
-    };
-    for round in 0..4 {
+    check_failed_writes(Shape::log(1, 3, 1), &[2, 0]);
+}
+
+#[test]
+fn a_plain_write_that_failed_does_not_come_behind_a_later_one() {
+    check_failed_writes(Shape::plain(1, 3, 1).line("timeout: 500"), &[0; 4]);
+}
+
+/// Each of these members is cut off in turn, and its client gets an error for a write; the client writes through member 1.
+/// When the network is back TCP would deliver the first write behind the second.
+fn check_failed_writes(shape: Shape, members: &[usize]) {
+    let Some((lan, cluster)) = start(shape.line("write_consistency: dc_safe_quorum")) else { return };
+    for (round, &cut) in members.iter().enumerate() {
         let key = format!("key{round}");
-        lan.split(&[0]);
-        let reply = cluster.client(0).ask(&format!("SET {key} failed"));
-        let has_log = cluster.members[0].node.has_log();
-        assert!(
-            reply.text().contains(if has_log { "Failed to achieve Quorum (" } else { "needs 2 of 3" }),
-            "{reply:?}"
-        );
-        if has_log {
-            until("the others have a leader", || cluster.client(1).ask("SET probe v") == Value::ok());
-        }
+        cluster.until_first_leads();
+        lan.split(&[cut]);
+        let reply = cluster.client(cut).ask(&format!("SET {key} failed"));
+        assert!(lacks_majority(&reply.text(), cluster.members[cut].node.has_log(), "DC_SAFE_QUORUM"), "{reply:?}");
         assert_eq!(cluster.client(1).ask(&format!("SET {key} later")), Value::ok());
         lan.heal();
         cluster.until_connected();
         // Behind whatever may be in the node's links.
-        let (mut client, mut datastores) = (cluster.client(0), cluster.datastores());
+        let (mut client, mut datastores) = (cluster.client(cut), cluster.datastores());
         until("the node reaches every replica again", || {
             let marker = round.to_string();
             client.ask(&format!("SET marker {marker}"));
