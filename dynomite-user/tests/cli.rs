@@ -183,7 +183,14 @@ fn a_configuration_is_tested() {
             "configuration file 'CONF' syntax is invalid",
         ],
     );
-    verdict("\0", 1, &["CONF:1: this is not YAML: a NUL byte", "configuration file 'CONF' syntax is invalid"]);
+    verdict(
+        "\0",
+        1,
+        &[
+            "CONF: has zero bytes, as in UTF-32 or in UTF-16 without a byte order mark: save it as UTF-8",
+            "configuration file 'CONF' syntax is invalid",
+        ],
+    );
     verdict(
         "",
         1,

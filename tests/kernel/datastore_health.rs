@@ -8,9 +8,9 @@ use dynomite_tests::{Client, Cluster, Node, Shape, Value, until};
 use crate::{FORCED, adopted_by, verdicts};
 
 /// Three racks whose datastores all have `k` with the value `old`.
-fn three_racks(lines: &[&str]) -> Option<Cluster> {
+fn three_racks(shape: fn(usize, usize, usize) -> Shape, lines: &[&str]) -> Option<Cluster> {
     crate::cgroup()?;
-    let shape = Shape::redis(1, 3, 1).line(FORCED).line("timeout: 30000");
+    let shape = shape(1, 3, 1).line(FORCED).line("timeout: 30000");
     let cluster = Cluster::start(lines.iter().fold(shape, |shape, line| shape.line(line)))?;
     assert_eq!(cluster.client(0).ask("SET k old"), Value::ok());
     for mut datastore in cluster.datastores() {
@@ -31,7 +31,7 @@ fn reader(node: &Node) -> Client {
 #[test]
 fn no_client_reads_a_datastore_that_was_restarted_empty() {
     let _alone = crate::alone();
-    let Some(mut cluster) = three_racks(&["workers: 1", "hot_keys: {mode: auto}"]) else { return };
+    let Some(mut cluster) = three_racks(Shape::redis, &["workers: 1", "hot_keys: {mode: auto}"]) else { return };
     let member = &mut cluster.members[0];
     let (node, datastore) = (&member.node, member.datastore.as_mut().expect("its own"));
     drop(reader(node));
@@ -57,7 +57,7 @@ fn no_client_reads_a_datastore_that_was_restarted_empty() {
 #[test]
 fn a_flow_is_not_used_while_writes_miss_the_datastore() {
     let _alone = crate::alone();
-    let Some(cluster) = three_racks(&["workers: 1"]) else { return };
+    let Some(cluster) = three_racks(Shape::plain, &["workers: 1"]) else { return };
     let (node, mut operator) = (&cluster.members[0].node, cluster.datastores().remove(0));
     let before_flow = operator.ask("CLIENT LIST").text();
     let mut client = reader(node);
@@ -79,7 +79,7 @@ fn a_flow_is_not_used_while_writes_miss_the_datastore() {
 #[test]
 fn another_rack_answers_a_read_that_the_datastore_refuses() {
     let _alone = crate::alone();
-    let Some(cluster) = three_racks(&["workers: 1"]) else { return };
+    let Some(cluster) = three_racks(Shape::redis, &["workers: 1"]) else { return };
     let (node, datastore) = (&cluster.members[0].node, cluster.members[0].datastore.as_ref().expect("its own"));
     let (mut client, mut operator, mut script) = (reader(node), datastore.client(), datastore.client());
     assert_eq!(operator.ask("CONFIG SET lua-time-limit 1"), Value::ok());
@@ -94,7 +94,7 @@ fn another_rack_answers_a_read_that_the_datastore_refuses() {
 #[test]
 fn a_read_does_not_overtake_the_acknowledged_write_of_another_connection() {
     let _alone = crate::alone();
-    let Some(cluster) = three_racks(&["workers: 2", "write_consistency: dc_quorum"]) else { return };
+    let Some(cluster) = three_racks(Shape::plain, &["workers: 2", "write_consistency: dc_quorum"]) else { return };
     let (node, mut operator) = (&cluster.members[0].node, cluster.datastores().remove(0));
     let mut readers: Vec<Client> = (0..4).map(|_| reader(node)).collect();
     // Redis holds writes back, and answers reads on its other connections.

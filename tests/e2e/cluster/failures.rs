@@ -36,6 +36,7 @@ fn an_idle_node_that_hangs_is_down_within_ten_seconds() {
 #[test]
 fn a_node_that_dies_and_comes_back_is_not_missed_at_quorum() {
     let Some(mut cluster) = Cluster::start(quorum(Shape::redis(1, 3, 1))) else { return };
+    cluster.until_first_leads();
     let load = under_load(&mut cluster, &[0, 1], |cluster, load| {
         for _ in 0..3 {
             cluster.members[2].node.kill();
@@ -54,6 +55,7 @@ fn a_datastore_that_dies_and_comes_back_is_not_missed_at_quorum() {
     let Some(mut cluster) = Cluster::start(quorum(Shape::redis(1, 3, 1)).line("server_retry_timeout: 100")) else {
         return;
     };
+    cluster.until_first_leads();
     let load = under_load(&mut cluster, &[0, 1, 2], |cluster, load| {
         for _ in 0..3 {
             let datastore = cluster.members[2].datastore.as_mut().expect("it has one");
@@ -70,6 +72,7 @@ fn a_datastore_that_dies_and_comes_back_is_not_missed_at_quorum() {
 #[test]
 fn a_stalled_node_delays_no_quorum_request() {
     let Some(mut cluster) = Cluster::start(quorum(Shape::redis(1, 3, 1))) else { return };
+    cluster.until_first_leads();
     let load = under_load(&mut cluster, &[0, 1], |cluster, load| {
         cluster.members[2].node.process().pause();
         load.until_answered(2000);

@@ -27,6 +27,11 @@ fn a_datastore_that_hangs_costs_few_requests_at_dc_one() {
     let own = cluster.members[0].datastore.as_ref().expect("a datastore");
     own.pause();
     let reads = ask_often(&cluster, 0, "GET k", &Value::bulk("v"));
+    if cluster.members[0].node.has_log() {
+        // One replica executes a write, so the first one fails if it has gone to the datastore that hangs.
+        let first = cluster.client(0).ask("SET k v");
+        assert!(first == Value::ok() || first.text().starts_with("ERR Storage: "), "{first:?}");
+    }
     let writes = ask_often(&cluster, 0, "SET k v", &Value::ok());
     own.resume();
     assert!(reads < LEARNT && writes < LEARNT, "reads took {reads:?}, writes {writes:?}");

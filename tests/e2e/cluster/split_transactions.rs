@@ -8,7 +8,7 @@ use dynomite_tests::{Client, Cluster, Datastore, Random, Shape, Value, random, u
 const OPTION: &str = "split_transactions: true";
 
 fn shapes() -> [Shape; 3] {
-    [Shape::log(1, 2, 2), Shape::redis(1, 2, 2), Shape::redis(1, 1, 3)]
+    [Shape::log(1, 2, 2), Shape::plain(1, 2, 2), Shape::redis(1, 1, 3)]
 }
 
 /// Returns a key of each of the first two nodes.

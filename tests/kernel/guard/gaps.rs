@@ -17,7 +17,8 @@ const ENFORCE: &str = "mode: off, interface: eth0, guard: enforce";
 
 /// Starts a node that can be restarted: its datastore is not embedded.
 fn start(cable: &Cable, kernel: &str) -> Option<(Datastore, Node)> {
-    let mut settings = node(cable, kernel).line("handover_seconds: 600");
+    // Its only peer never answers, so a log would not begin.
+    let mut settings = node(cable, kernel).line("handover_seconds: 600").line("replication: plain");
     let datastore = Datastore::start_at(Kind::Redis, &[], settings.host, Some(cable.near.clone()))?;
     (settings.server, settings.embedded) = (datastore.server(), false);
     let node = Node::start(settings);
