@@ -11,7 +11,7 @@ const PREFIX: &str = "holders";
 pub fn load(config: &Config) -> Option<Holders> {
     let path = state_file::path(config, PREFIX).filter(|_| super::log::has_files(config))?;
     let parse = |text: String| Holders::parse(text.trim_end()).ok_or_else(|| format!("{} is damaged", path.display()));
-    let loaded = state_file::load(&path, |_| false).and_then(|text| text.map(parse).transpose());
+    let loaded = state_file::load(&path).and_then(|text| text.map(parse).transpose());
     loaded.inspect_err(|why| tracing::warn!("{why}: this node cannot tell whether it was replaced")).ok()?
 }
 

@@ -24,7 +24,7 @@ pub fn is_saved(config: &Config) -> bool {
 
 /// Returns true if the node has been a member, and `init` has not written its configuration anew since then.
 pub fn is_former_member(config: &Config) -> bool {
-    let saved = state_file::path_of_rack(config, PREFIX).map_or(Ok(None), |path| state_file::load(&path, |_| false));
+    let saved = state_file::path_of_rack(config, PREFIX).map_or(Ok(None), |path| state_file::load(&path));
     let is_same = |text: String| config.installation.as_deref().is_none_or(|name| text.lines().nth(2) == Some(name));
     saved.map_or(true, |saved| saved.is_some_and(is_same))
 }
@@ -49,7 +49,7 @@ pub fn load(config: &Config, has_seed_provider: bool) -> Arc<Verifier> {
         has_seed_provider,
     };
     let saved = path.and_then(|path| {
-        let loaded = state_file::load(&path, |_| false);
+        let loaded = state_file::load(&path);
         loaded.inspect_err(|why| tracing::warn!("{why}: this node joins the cluster of its seeds")).ok()?
     });
     let mut lines = saved.iter().flat_map(|text| text.lines());

@@ -42,8 +42,7 @@ impl MembersFile {
             }
             Err(why) => Err(format!("{} is damaged: {why}", self.path.display())),
         };
-        let saved = state_file::load(&self.path, dynomite_stored::members::is_of_version_1)
-            .and_then(|text| text.map(parse).transpose())?;
+        let saved = state_file::load(&self.path).and_then(|text| text.map(parse).transpose())?;
         // A member that had the address of this node is learned again, with its new one.
         let is_free = |seed: &Seed| {
             self.configured.find(&seed.host, seed.port).is_none()

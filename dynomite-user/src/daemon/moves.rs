@@ -34,7 +34,7 @@ fn load(path: &Path) -> Result<Histories, String> {
         let (address, lists) = line.split_once(' ')?;
         Some((address.to_owned(), lists.split(' ').map(|list| tokens_of(list).ok()).collect::<Option<_>>()?))
     };
-    let text = state_file::load(path, |_| false)?.unwrap_or_default();
+    let text = state_file::load(path)?.unwrap_or_default();
     text.lines().map(parse).collect::<Option<_>>().ok_or_else(|| format!("{} is damaged", path.display()))
 }
 

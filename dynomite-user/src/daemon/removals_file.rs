@@ -12,7 +12,7 @@ const PREFIX: &str = "removals";
 pub fn restore(config: &Config, verifier: &Verifier) {
     let Some(path) = state_file::path(config, PREFIX) else { return };
     let parse = |text: String| Removals::parse(text.trim_end()).ok_or_else(|| format!("{} is damaged", path.display()));
-    match state_file::load(&path, |_| false).and_then(|text| text.map(parse).transpose()) {
+    match state_file::load(&path).and_then(|text| text.map(parse).transpose()) {
         Ok(saved) => verifier.restore_removals(saved.unwrap_or_default()),
         Err(why) => tracing::warn!("{why}: this node learns the removed members from its peers"),
     }

@@ -38,7 +38,7 @@ pub struct SavedRing {
 /// `None`: this node has no file. The error says that it cannot be read, is damaged or has a newer version.
 pub fn load(config: &Config) -> Result<Option<SavedRing>, String> {
     let Some(path) = state_file::path(config, PREFIX) else { return Ok(None) };
-    Ok(state_file::load(&path, |_| false)?.and_then(|text| parse(config, &text)))
+    Ok(state_file::load(&path)?.and_then(|text| parse(config, &text)))
 }
 
 /// `None`: it is the file of another node on this host, which had the same token.

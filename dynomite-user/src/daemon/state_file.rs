@@ -13,7 +13,7 @@ use dynomite_common::token::Token;
 
 use crate::config::Config;
 
-/// The version of all text files. A file without the line has version 1.
+/// The version of all text files.
 const VERSION: u32 = 2;
 const VERSION_LINE: &str = "# version ";
 
@@ -42,15 +42,13 @@ pub fn path_of_rack(config: &Config, prefix: &str) -> Option<PathBuf> {
 }
 
 /// Returns the content of a text file. `None`: there is no file. The error says why it cannot be used.
-/// `is_unchecked`: recognises a whole file of version 1, which has no checksum.
-pub fn load(path: &Path, is_unchecked: fn(&str) -> bool) -> Result<Option<String>, String> {
+pub fn load(path: &Path) -> Result<Option<String>, String> {
     let Some(all) = read(path).map_err(|error| format!("{}: {error}", path.display()))? else { return Ok(None) };
-    match all.split_once('\n') {
-        Some((first, text)) if first == checksum(text) => {
-            Ok(Some(text.lines().filter(|line| version_of(line).is_none()).flat_map(|line| [line, "\n"]).collect()))
-        }
-        _ if is_unchecked(&all) => Ok(Some(all)),
-        _ => Err(format!("{} is damaged", path.display())),
+    let all = dynomite_stored::state_file::migrate(&path.file_name().unwrap_or_default().to_string_lossy(), all);
+    let checked = all.split_once('\n').filter(|(first, rest)| *first == checksum(rest));
+    match checked.and_then(|(_, rest)| rest.strip_suffix(&format!("{VERSION_LINE}{VERSION}\n"))) {
+        Some(text) => Ok(Some(text.to_owned())),
+        None => Err(format!("{} is damaged", path.display())),
     }
 }
 
@@ -122,9 +120,9 @@ mod tests {
     fn a_file_that_is_cut_or_changed_anywhere_is_damaged() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("state");
-        assert_eq!(load(&path, |_| false), Ok(None));
+        assert_eq!(load(&path), Ok(None));
         save(&path, "a\nb\n").unwrap();
-        assert_eq!(load(&path, |_| false), Ok(Some("a\nb\n".to_owned())));
+        assert_eq!(load(&path), Ok(Some("a\nb\n".to_owned())));
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
         let whole = fs::read(&path).unwrap();
         for at in 0..whole.len() {
@@ -132,24 +130,26 @@ mod tests {
             changed[at] ^= 2;
             for bytes in [&whole[..at], &changed] {
                 fs::write(&path, bytes).unwrap();
-                assert!(load(&path, |_| false).is_err(), "{}", bytes.escape_ascii());
+                assert!(load(&path).is_err(), "{}", bytes.escape_ascii());
             }
         }
     }
 
     #[test]
-    fn a_file_of_version_1_is_read() {
+    fn a_file_of_version_1_is_read_and_not_written() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = "# 8101 member 5\n127.0.0.2:8101:r:a:7\n";
-        fs::write(&file, format!("# {:08x}\n{text}", crc32fast::hash(text.as_bytes()))).unwrap();
-        assert_eq!(load(file.path(), |_| false), Ok(Some(text.to_owned())));
+        let all = format!("{}\n{text}", checksum(text));
+        fs::write(&file, &all).unwrap();
+        assert_eq!(load(file.path()), Ok(Some(text.to_owned())));
+        assert_eq!(fs::read_to_string(&file).unwrap(), all);
     }
 
     #[test]
     fn a_file_of_a_newer_version_is_neither_used_nor_changed() {
         let (file, newer) = (tempfile::NamedTempFile::new().unwrap(), "any form\n# version 3\n");
         fs::write(&file, newer).unwrap();
-        assert!(load(file.path(), |_| true).unwrap_err().contains("version 3 of a newer release"));
+        assert!(load(file.path()).unwrap_err().contains("version 3 of a newer release"));
         assert!(save(file.path(), "a\n").is_err() && remove(file.path()).is_err());
         assert_eq!(fs::read_to_string(&file).unwrap(), newer);
     }

@@ -7,7 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use dynomite_base::Stat;
-use dynomite_protocol::resp::info_fields::{keys_in, value_of};
+use dynomite_protocol::resp::info_fields::keys_in;
 use dynomite_ring::{Node, NodeState, PeerId, Place};
 use dynomite_state::identity::address_of;
 use dynomite_state::{JobKind, JobPhase, MissingData, Phase, Replicates};
@@ -33,9 +33,9 @@ pub(crate) fn marker_of(Place { datacenter, rack, token }: &Place) -> String {
     format!("dyn_o_mite:joining:{datacenter}:{rack}:{}", token.0)
 }
 
-/// Returns true if the datastore follows another one, as after a fill by REPLICAOF that was interrupted.
+/// Returns true if the datastore follows another one. Its join is then incomplete.
 pub(crate) fn is_replica(datastore: &mut Conversation) -> io::Result<bool> {
-    Ok(value_of(&datastore.ask(&["INFO", "replication"])?, "role").as_deref() == Some("slave"))
+    Ok(dynomite_stored::join::is_interrupted(&datastore.ask(&["INFO", "replication"])?))
 }
 
 impl MemberJobs {
@@ -150,7 +150,7 @@ impl MemberJobs {
         }
         let mark = |mut own: Conversation| {
             if is_replica(&mut own)? {
-                own.ask(&["REPLICAOF", "NO", "ONE"])?;
+                own.ask(&dynomite_stored::join::STOP_FOLLOWING)?;
             }
             own.ask(&["SET", &marker_of(&self.place()), "1"])
         };
