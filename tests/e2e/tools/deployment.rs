@@ -69,7 +69,7 @@ fn options_and_warnings_follow_the_arguments() {
     assert!(site.init_with("--force --bind ipv6 d/r1=c", 0).contains("d/r1 gets a second node"));
     assert!(!site.init_with("--force --bind name d/r1=e", 0).contains("second node"));
     assert!(!site.init_with("--force d/r2=b2", 0).contains("second node"), "the cluster has shards already");
-    assert!(has("c", "dyn_listen: \"[::]:8101\"") && has("e", "dyn_listen: e:8101"));
+    assert!(has("c", "dyn_listen: '[::]:8101'") && has("e", "dyn_listen: e:8101"));
     assert_eq!(site.read("e/admin_token"), site.read("a/admin_token"));
     site.init_with("--set kernel.interface=[lo,eth0] --set admin_token=own", 0);
     assert!(has("a", "interface: [lo,eth0]") && !has("a", "admin_token_file: /etc/dynomite/admin_token"));

@@ -431,13 +431,17 @@ fn is_list(name: &str, value: &str) -> bool {
     value.starts_with('[') && row.is_some_and(|row| matches!(row.kind, OptionKind::Words))
 }
 
-/// Returns the value of an option in YAML.
+/// Returns the value of an option as one line of YAML. A flag or a number that YAML spells in the same way has no quotes.
 pub fn scalar(name: &str, value: &str) -> String {
-    let is_plain = value.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '/')
-        && value.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_./:,".contains(letter))
-        && !value.ends_with(':')
-        && !value.eq_ignore_ascii_case("null");
-    if is_plain || is_list(name, value) { value.to_owned() } else { quoted(value) }
+    let is_number = value.parse::<serde_yaml::Number>().is_ok_and(|number| number.to_string() == value);
+    if is_number || value.parse::<bool>().is_ok() || is_list(name, value) {
+        return value.to_owned();
+    }
+    match serde_yaml::to_string(value) {
+        // serde_yaml continues in a new line after these characters.
+        Ok(line) if !value.contains(['\n', '\u{2028}', '\u{2029}']) => line.trim_end_matches('\n').to_owned(),
+        _ => quoted(value),
+    }
 }
 
 /// Writes the options of one pool. A name with a dot is an option within a map.

@@ -37,6 +37,28 @@ fn an_option_with_several_texts_takes_a_list_or_one_text() {
 }
 
 #[test]
+fn a_value_has_quotes_where_yaml_needs_them() {
+    for value in ["900", "true", "1.5", "1,2", "a:8102", "/a/b"] {
+        assert_eq!(scalar("rack", value), value);
+    }
+    for value in ["0123", "1e3", "0x1F", "1.10", "+1", "True", "~", "12345678901234567890123", "[::]:8102", "a: #b"] {
+        assert_eq!(scalar("rack", value), format!("'{value}'"));
+    }
+}
+
+#[test]
+fn a_node_reads_each_value_as_it_was_given() {
+    let mut plan = Plan { password: false, ..planned("d/r1=a").unwrap() };
+    let words = "0123 1e3 0x1F 1_000 1.10 +1 no ~ null 12345678901234567890123 --- << a: '\"".split(' ');
+    let letters = ('\u{1}'..='\u{a0}').chain(['\u{2028}', '\u{2029}', '\u{feff}']);
+    for value in words.map(str::to_owned).chain(letters.map(|letter| format!("{letter} a{letter}"))) {
+        plan.options.insert("requirepass".to_owned(), value.clone());
+        let text = plan.configuration(&plan.nodes[0], Start::AtOnce, Path::new("/a"));
+        assert_eq!(config::check(&text).expect(&text).config.requirepass, Some(value));
+    }
+}
+
+#[test]
 fn memcached_gets_its_own_port() {
     let mut plan = Plan { password: false, ..planned("d/r1=a").unwrap() };
     plan.set("data_store=1").unwrap();
