@@ -3,7 +3,8 @@
 //! nothing of: which options exist.
 //!
 //! Based on parser events instead of serde: errors have line numbers, all of them are reported at once, and everything
-//! before a syntax error is still checked. A deserializer stops at the first error and keeps no lines.
+//! before a syntax error is still checked. A deserializer stops at the first error and keeps no lines. serde_yaml
+//! can also resolve an alias to the wrong value, without an error, if two anchors have one name.
 
 mod references;
 pub mod variables;
@@ -272,6 +273,11 @@ mod tests {
         check("x-p:\n  a: 1\n", r#"x-p@1={a@2="1"}"#, &[]);
         check("p:\n  <<: 1\n", "p@1=-", &["line 2: \"<<\" needs a mapping or a list of mappings"]);
         check("p: &p\n  a: *p\n", "p@1={a@2=-}", &["line 2: an alias stands inside of its own anchor"]);
+    }
+
+    #[test]
+    fn an_alias_has_the_value_of_the_last_anchor_with_its_name() {
+        check("p: {a: &x 1, b: &x 2, c: &y 3, d: *x}", r#"p@1={a@1="1" b@1="2" c@1="3" d@1="2"}"#, &[]);
     }
 
     #[test]
