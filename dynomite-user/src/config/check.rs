@@ -16,7 +16,7 @@ use super::{
     secrets, settings, users,
 };
 
-/// Options for which `null` is refused, because releases have read it as a text. Leaving one of these unset instead would
+/// Options for which `null` is refused, because it may be meant as a text. Leaving one of these unset instead would
 /// remove a password or move the node to another place in the ring.
 const NULL_IS_AMBIGUOUS: [&str; 4] = ["requirepass", "admin_token", "datacenter", "rack"];
 

@@ -18,7 +18,7 @@ fn migrate_below(node: &mut YamlNode, prefix: &str, problems: &mut Vec<Problem>,
     let keys: Vec<String> = entries.iter().map(|entry| entry.key.clone()).collect();
     entries.retain_mut(|entry| {
         let name = format!("{prefix}{}", entry.key);
-        // No release has accepted a key with a dot.
+        // A key with a dot is unknown: only the table joins names in that way.
         let Some(old) = OldOption::find(&name).filter(|_| !entry.key.contains('.')) else {
             migrate_below(&mut entry.node, &format!("{name}."), problems, warnings);
             return true;

@@ -1,4 +1,4 @@
-//! INFO, keyspace notifications and the metrics of earlier releases show the work of clients, and not that of the log.
+//! INFO, keyspace notifications and the metrics of peers and of the datastore show the work of clients, and not that of the log.
 
 use dynomite_tests::cluster::Member;
 use dynomite_tests::exposition::samples;

@@ -133,7 +133,7 @@ mod tests {
         for between in [" ", "\t", ",", ", ", ";", " | ", "\n", "\", \"", "” “"] {
             assert_eq!(seed_entries(&format!("'{one}{between}{two}',")), [one, two], "{between:?}");
         }
-        // A saved file of members may have such names.
+        // C Dynomite accepts such names.
         for whole in ["a:1:r;s:d'e:7", "a:1:rack 2:d:7 name"] {
             assert_eq!(seed_entries(whole), [whole]);
             assert!(seed(whole).is_ok(), "{whole}");

@@ -50,7 +50,7 @@ impl MemberJobs {
 
     fn clean_up_now(&self, scope: CleanupScope) -> Result<Cleanup, String> {
         let mut own = self.cluster.datastore().map_err(|error| error.to_string())?;
-        // A new owner of an earlier release has not copied the keys of other databases.
+        // A plain cluster with several racks serves only the first database. The others may belong to another program.
         let is_served = self.cluster.shared().mode.has_log() || self.cluster.topology().has_one_copy();
         let used = own.used_databases().map_err(|error| error.to_string())?;
         let mut cleanup = Cleanup { scope, own, owners: BTreeMap::new(), deleted: 0, kept: 0 };
