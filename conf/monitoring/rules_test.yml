@@ -165,10 +165,6 @@ tests:
         runbook_url: docs/monitoring.md#dynomitelatencyhigh
 - interval: 15s
   input_series:
-  - series: 'dynomite_log_enabled{instance="a"}'
-    values: '1x20 0x20'
-  - series: 'dynomite_log_enabled{instance="plain"}'
-    values: '0x40'
   - series: 'dynomite_log_ready{instance="b"}'
     values: '1x40'
   - series: 'dynomite_log_has_leader{instance="b"}'
@@ -187,14 +183,6 @@ tests:
         summary: Writes to the keys of a are lost
         runbook_url: docs/monitoring.md#dynomitewriteslost
   - {eval_time: 7m, alertname: DynomiteWritesLost, exp_alerts: []}
-  - {eval_time: 5m, alertname: DynomiteLogLeft, exp_alerts: []}
-  - eval_time: 7m
-    alertname: DynomiteLogLeft
-    exp_alerts:
-    - exp_labels: {severity: warning, instance: a}
-      exp_annotations:
-        summary: a has changed to plain replication
-        runbook_url: docs/monitoring.md#dynomitelogleft
   - {eval_time: 7m, alertname: DynomiteLogStalled, exp_alerts: []}
   - eval_time: 9m
     alertname: DynomiteLogStalled

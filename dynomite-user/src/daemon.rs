@@ -125,7 +125,7 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
     let is_watched = options.is_watched && takeover.is_none();
 
     let mut seeds = seeds::find(&mut config, takeover.is_none())?;
-    preflight::check_end_of_log(&config)?;
+    preflight::check_plain(&config, options.embedded_datastore)?;
     if has_default_fill && takeover.is_none() && !options.embedded_datastore {
         config.fill_empty_datastore |= preflight::divides_only_copy(&config);
     }
@@ -190,4 +190,15 @@ fn workers_of(config: &Config) -> usize {
 /// start.
 pub fn descriptors_advice(config: &Config) -> Result<Option<String>, String> {
     workers::needs(config, workers_of(config)).advice(open_files::limit_max())
+}
+
+/// Deletes what the state directory of a stopped node has of the log. Returns the log's directory if there was one.
+#[cfg(feature = "tools")]
+pub(crate) fn delete_log_state(mut config: Config) -> std::io::Result<Option<std::path::PathBuf>> {
+    // The files of a node that has moved may be named after a former token.
+    moves::Moves::restore(&mut config);
+    holders_file::remove(&config);
+    let directory = state_file::path(&config, "log").filter(|directory| directory.exists());
+    directory.iter().try_for_each(std::fs::remove_dir_all)?;
+    Ok(directory)
 }

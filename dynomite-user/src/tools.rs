@@ -34,7 +34,7 @@ pub enum Tool {
     /// Copy a Redis or a Redis Cluster into the cluster of -c, and follow its writes until Ctrl-C
     #[command(disable_help_flag = true)]
     Import(import::Args),
-    /// Turn the datastore of the stopped node of -c into a standalone Redis with the same keys
+    /// Turn the datastore of the stopped node of -c into a standalone server with the same keys, and delete the node's log
     #[command(disable_help_flag = true)]
     Detach,
     /// Run a step of the Helm chart in a pod
@@ -49,18 +49,23 @@ impl Tool {
             Tool::Init(args) => init::run(args),
             Tool::Backup(args) => backup::run(args, &node_config(file)?),
             Tool::Restore(args) => restore::run(args, &node_config(file)?),
-            Tool::Detach => detach::run(&node_config(file)?),
+            Tool::Detach => detach::run(&any_node_config(file)?),
             Tool::Pod(args) => pod::run(args),
             Tool::Import(args) => import::run(args, &node_config(file)?),
         }
     }
 }
 
-fn node_config(file: &Path) -> anyhow::Result<Config> {
+fn any_node_config(file: &Path) -> anyhow::Result<Config> {
     let mut config = config::load(file).context("-c must name the file of a running node")?.config;
     if let Some((key, why)) = config.read_secrets().iter().find(|(key, _)| key.starts_with("requirepass")) {
         bail!("{}: {key} {why}", file.display());
     }
+    Ok(config)
+}
+
+fn node_config(file: &Path) -> anyhow::Result<Config> {
+    let config = any_node_config(file)?;
     if config.protocol != Protocol::Resp {
         bail!("this command needs Redis or Valkey, and this cluster has memcached");
     }

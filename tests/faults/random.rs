@@ -142,7 +142,7 @@ fn change(random: &mut Rng, scenario: &mut Scenario, ring: &mut Ring, fragile: u
     let (mut place, racks) = (ring.places[host], ring.racks());
     let taken: Vec<_> = racks[place.rack].iter().map(|member| ring.places[*member].position).collect();
     place.position = free_positions(random, &taken)[0];
-    // No rack disappears. One rack keeps two hosts, because the cluster would otherwise leave the log for a while.
+    // No rack disappears. One rack keeps two hosts.
     let can_go = |host: usize| racks[ring.places[host].rack].len() > 1 && ring.members.len() > racks.len() + 1;
     let destroyed = |wait, then| Some(vec![Step::Destroy(fragile), Step::Wait(wait), then]);
     match random.u8(..5) {

@@ -347,11 +347,7 @@ impl<'a> Recorder<'a> {
         let read = |host: usize| Ok((host, self.hosts[host].connect_datastore()?.read_all(&workloads)?));
         let mut snapshot = Snapshot::default();
         for rack in self.ring.racks() {
-            let (mut replica, strays) = ring::join(&rack.into_iter().map(read).collect::<io::Result<Vec<_>>>()?);
-            // Without the log each memcached chooses its own tokens.
-            if self.scenario.ends_plain() {
-                replica.values_mut().for_each(|content| content.cas_token = None);
-            }
+            let (replica, strays) = ring::join(&rack.into_iter().map(read).collect::<io::Result<Vec<_>>>()?);
             snapshot.replicas.push(replica);
             snapshot.strays.extend(strays);
         }

@@ -218,13 +218,9 @@ impl Scenario {
             _ => None,
         });
         let loses_several = emptied.next().is_some_and(|first| emptied.any(|host| host != first));
-        // A node that leaves the log without a majority deletes the items that it has not delivered.
-        let has = |kind: fn(&Step) -> bool| self.schedule().iter().any(kind);
-        let leaves_apart =
-            has(|step| matches!(step, Step::Isolate(_))) && has(|step| matches!(step, Step::Replication(..)));
         match self.store {
             Store::Redis => Retention::Writes,
-            Store::Memcached if loses_several || leaves_apart => Retention::Nothing,
+            Store::Memcached if loses_several => Retention::Nothing,
             Store::Memcached => Retention::Items,
         }
     }
@@ -277,11 +273,6 @@ impl Scenario {
     pub fn keeps(&self, host: usize) -> bool {
         let changes = [Step::Join(host), Step::Leave(host), Step::Destroy(host)];
         !self.schedule().iter().any(|step| changes.contains(step))
-    }
-
-    pub fn ends_plain(&self) -> bool {
-        let last = self.schedule().into_iter().rfind(|step| matches!(step, Step::Replication(..)));
-        matches!(last, Some(Step::Replication(_, "plain")))
     }
 
     pub fn has_skew(&self, host: usize) -> bool {

@@ -190,11 +190,11 @@ const SCENARIOS: &[Scenario] = &[
     Scenario { name: "snapshot-restored-cut", workloads: &[Sets, Counters, Lists],
         steps: &[SNAPSHOT, Isolate(0), Start(Datastore(0)), Start(Node(0)), Wait(5000)], ..LOG_AT_ONE },
 
-    // The way of replication changes.
-    Scenario { name: "switch-and-back", period_ms: 20, steps: SWITCH_AND_BACK, ..BASE },
-    Scenario { name: "leave-while-isolated", workloads: &[Sets, Counters], period_ms: 5, steps: &[Writes(200), Isolate(0),
-        Wait(1000), Replication(2, "plain"), Stop(Node(2)), Start(Node(2)), Wait(4000)], ..AT_ONE },
-    Scenario { name: "switch-across-datacenters", racks: &[2, 2], steps: SWITCH_AND_BACK, ..AT_ONE },
+    // A plain cluster changes to the log.
+    Scenario { name: "change-to-the-log", options: &["replication=plain"], period_ms: 20, steps: &[Delay(0, 20), Writes(200),
+        Replication(0, "auto"), Stop(Node(0)), Writes(50), Start(Node(0)), Ready, Writes(100),
+        Replication(2, "auto"), Stop(Node(2)), Writes(50), Start(Node(2)), HasLog(false), Ready, Writes(300),
+        Replication(1, "auto"), Stop(Node(1)), Writes(50), Start(Node(1)), HasLog(true), Writes(300)], ..BASE },
 
     // Racks with different tokens, and changes of the members.
     Scenario { name: "unequal-racks-cut", level: One, keys: Shared, workloads: PLAIN, steps: &[Writes(200),
@@ -231,11 +231,6 @@ const SCENARIOS: &[Scenario] = &[
 #[rustfmt::skip]
 const SNAPSHOT: Step = Repeat(1, &[Writes(100), Stop(Node(0)), SaveSnapshot(0), Start(Node(0)), Ready, Writes(200),
     RestoreSnapshot(0)]);
-
-#[rustfmt::skip]
-const SWITCH_AND_BACK: &[Step] = &[Delay(0, 20), Writes(200), Repeat(2, &[
-    Replication(1, "plain"), Stop(Node(1)), Writes(50), Start(Node(1)), HasLog(false), Ready, Writes(300),
-    Replication(1, "auto"), Stop(Node(1)), Writes(50), Start(Node(1)), HasLog(true), Writes(300)])];
 
 #[cfg(test)]
 mod tests {

@@ -51,7 +51,7 @@ struct Args {
     /// Let a node join, move or leave in each run
     #[arg(long, conflicts_with_all = ["canary", "nodes_max"])]
     changes: bool,
-    /// Let the cluster choose, enter and leave the log in each run
+    /// Let the cluster choose the log, change to it and keep it in each run
     #[arg(long, conflicts_with_all = ["canary", "nodes_max", "changes"])]
     modes: bool,
     /// Leave out each rule for changing the mode in turn, and require that one of the seeds fails
@@ -105,7 +105,7 @@ fn main() -> Result<ExitCode> {
     anyhow::ensure!(passed > 0 || !failures.is_empty(), "no seed was played");
     match total.modes {
         ModeCounts { entered, left, faults, keys_checked, keys_excused } if args.modes => println!(
-            "nodes have entered the log {entered} times and left it {left} times, with {faults} faults; \
+            "nodes have entered the log {entered} times and given up a provisional one {left} times, with {faults} faults; \
              {keys_checked} keys checked, {keys_excused} of them excused"
         ),
         _ => print!("{}", total.checks),

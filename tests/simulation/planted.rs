@@ -1,4 +1,4 @@
-//! Leaves out each rule for entering and leaving the log, and requires that the checks of `--modes` notice that.
+//! Leaves out each rule for choosing and entering the log, and requires that the checks of `--modes` notice that.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ const RULES: &[(Rule, &str)] = &[
     (Rule::Quiet, "the new log is given up without a fault"),
     (Rule::Comparison, "replicas differ: stray"),
     (Rule::Remainder, "replicas differ: key"),
-    (Rule::ClustersLog, "the log is left without an order"),
+    (Rule::ClustersLog, "the cluster's log is left"),
     (Rule::ForeignDatabases, "another program's key is changed"),
 ];
 

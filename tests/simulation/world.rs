@@ -74,7 +74,7 @@ pub struct Options {
     pub is_planted: bool,
     /// A node joins, moves or leaves.
     pub changes_members: bool,
-    /// The cluster enters and leaves the log.
+    /// The cluster chooses and enters the log.
     pub changes_mode: bool,
     /// The nodes leave out this rule.
     pub without: Option<Rule>,

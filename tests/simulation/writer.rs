@@ -115,7 +115,7 @@ impl WriterThread {
                 Command::Start(mut start, ended) => {
                     start.0.parents.clone_from(&self.parents);
                     let running = Running::start(*start, self.disk.clone(), ended, (now, wall_micros));
-                    // The cluster has left the log without this node, so no entry is applied.
+                    // The log was provisional and the cluster is plain, so no entry is applied.
                     is_over = running.node.is_ending(None).is_some();
                     self.running.insert(running).out = std::mem::take(&mut self.out);
                 }

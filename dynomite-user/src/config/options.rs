@@ -163,7 +163,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "How long a joining memcached without the log gets copies of the items that clients read, before it serves reads.",
                 |config, value| config.warm_time = Duration::from_secs(value.number());
             "replication" Choice(Replication::NAMES), Is("auto"),
-                "log: replicas apply one log, so they converge and lose no acknowledged write. plain: a node sends each write to all replicas. auto: the log while the cluster has several racks and all nodes support it.",
+                "log: replicas apply one log, so they converge and lose no acknowledged write. plain: a node sends each write to all replicas. auto: the log once the cluster has several racks and all nodes support it. A cluster never leaves the log.",
                 |config, value| config.replication = choose(value.text(), Replication::parse, Replication::NAMES)?;
             "log_bytes_max" Bytes(1 << 20, 1 << 40), Usually("268435456"), live log_bytes_max,
                 "The memory of the log, for the entries that other replicas lack and for their keys. Unset: at most a \

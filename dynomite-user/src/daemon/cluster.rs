@@ -258,7 +258,6 @@ impl Cluster {
             let is_changed = topology.epoch() != in_use;
             if is_changed {
                 self.dismiss_predecessors(&topology).await;
-                self.mark_departed(&topology);
             }
             let is_plain_change = is_changed && !self.keeps_log(&topology).await;
             let gaining = match is_plain_change && (is_settled || is_decided) && self.can_fetch(&topology) {
@@ -323,14 +322,6 @@ impl Cluster {
                 self.end_discovery(&mut gossip, &membership, &first);
             }
         }
-    }
-
-    /// The log ends with the second rack, before the workers have the next ring. They must not wait for its votes meanwhile.
-    fn mark_departed(&self, next: &Topology) {
-        let shown = self.shown().clone();
-        let departed = shown.nodes().skip(1).filter(|(_, node)| next.find(&node.host, node.port).is_none());
-        let peers = departed.filter_map(|(_, node)| self.peer_registry.find(&node.host, node.port));
-        peers.filter(|_| next.has_one_copy()).for_each(|peer| peer.set_state(NodeState::Left));
     }
 
     /// Sets the states by which workers route. Returns the peers.
@@ -461,7 +452,7 @@ pub fn epoch_seconds() -> u64 {
 
 impl Observed for Cluster {
     fn has_log(&self) -> bool {
-        self.control.replication.mode.is_log_required()
+        self.control.replication.mode.keeps_log()
     }
 
     fn is_removed(&self, peer: &Node) -> bool {

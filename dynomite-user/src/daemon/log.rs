@@ -21,9 +21,9 @@ use std::{fs, io};
 use anyhow::Context as _;
 use dynomite_base::lock;
 use dynomite_log::{Limits, Settings};
-use dynomite_mode::{Follower, LogView, ModeEnvironment, NodeOfLog, Note, Start, WriterThread};
+use dynomite_mode::{Follower, LogView, ModeEnvironment, NodeOfLog, Note, Start, WriterThread, must_have_log};
 use dynomite_proxy::connection::perform::IoSettings;
-use dynomite_replication::{Duplex, MemberJobs};
+use dynomite_replication::{ClusterEnvironment as _, Duplex, MemberJobs};
 use dynomite_state::{Phase, WriteTracker};
 
 use super::cluster::Cluster;
@@ -34,6 +34,12 @@ use node::{ConnectedNode, answer};
 use saved_scripts::SavedScripts;
 pub use shown::ShownLog;
 use snapshots::Snapshots;
+
+pub const NEVER_LEFT: &str = "the cluster has the log, and never leaves it; start this node with `replication: auto`, or \
+                              stop all nodes and run `dynomite detach` for each one";
+/// A plain node looks so often for the log of its cluster: while its first links come up, and later.
+const FIRST_LOOKS: (Duration, Duration) = (Duration::from_millis(2), Duration::from_secs(1));
+const LOOK_PERIOD: Duration = Duration::from_millis(250);
 
 /// The inputs of `LogThread::start` from the stages of the start.
 pub struct LogStart {
@@ -60,14 +66,26 @@ pub fn has_files(config: &Config) -> bool {
 
 /// A note is an empty file in the log's directory.
 fn note_path(config: &Config, note: Note) -> Option<PathBuf> {
-    Some(state_file::path(config, "log")?.join(match note {
-        Note::ClustersLog => "all-members",
-        Note::OnlyFirstDatabase => "only-first-database",
-    }))
+    Some(state_file::path(config, "log")?.join(note.name()))
 }
 
 pub fn has_note(config: &Config, note: Note) -> bool {
     note_path(config, note).is_some_and(|path| path.exists())
+}
+
+/// Stops a node whose configuration rules out the log, when its cluster turns out to have the log.
+pub async fn stop_beside_log(cluster: Arc<Cluster>) {
+    let ((period, time), started) = (FIRST_LOOKS, tokio::time::Instant::now());
+    loop {
+        let is_starting = started.elapsed() < time;
+        // A member that is not reached yet may show that the log is outvoted.
+        if (cluster.has_tried_links() || !is_starting) && must_have_log(&*cluster) {
+            tracing::error!("this node has plain replication and stops: {NEVER_LEFT}");
+            cluster.control.fence.change(|fence| fence.is_excluded = true);
+            return cluster.refuse();
+        }
+        tokio::time::sleep(if is_starting { period } else { LOOK_PERIOD }).await;
+    }
 }
 
 fn limits(config: &Config) -> Limits {
@@ -144,9 +162,12 @@ impl ModeEnvironment for Cluster {
         has_note(&self.config, note)
     }
 
-    fn save_note(&self, note: Note) -> io::Result<()> {
-        let path = note_path(&self.config, note).filter(|_| self.has_log_files());
-        path.map_or(Ok(()), |path| state_file::replace(&path, ".new", b"").map(drop))
+    fn save_note(&self, note: Note, holds: bool) -> io::Result<()> {
+        match note_path(&self.config, note).filter(|_| self.has_log_files()) {
+            Some(path) if holds => state_file::replace(&path, ".new", b"").map(drop),
+            Some(path) => state_file::remove(&path),
+            None => Ok(()),
+        }
     }
 }
 

@@ -46,7 +46,7 @@ pub fn add_seeds(config: &mut Config, mut seeds: Vec<Seed>) {
     let with = |seeds: &[Seed]| {
         Some(Config { seeds: [&config.seeds, seeds].concat(), ..config.clone() }).filter(|more| topology(more).is_ok())
     };
-    // Without any seed the node would take itself for the only rack, and so make the other nodes leave the log.
+    // Without any seed the node would take itself for the only rack.
     let without_wrong =
         || with(&seeds.iter().filter(|seed| with(slice::from_ref(seed)).is_some()).cloned().collect::<Vec<_>>());
     if let Some(more) = with(&seeds).or_else(without_wrong) {

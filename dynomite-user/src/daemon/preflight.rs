@@ -1,13 +1,15 @@
-//! Asks the running members before a start that would make keys unreachable. A node whose seeds do not answer starts as configured.
+//! Checks before a start that would lose writes or make keys unreachable. A node that gets no answer starts as configured.
 
 use std::time::Duration;
 
 use anyhow::bail;
 use dynomite_cluster::seeds::environment;
+use dynomite_log::Settings;
+use dynomite_mode::{Note, has_clusters_log};
 use dynomite_protocol::Protocol;
 use tokio::task::JoinSet;
 
-use super::{identity, log};
+use super::{conversation, identity, log};
 use crate::admin::status::{self, MemberRow};
 use crate::config::{Config, Replication, advertise};
 
@@ -15,21 +17,19 @@ use crate::config::{Config, Replication, advertise};
 const SEEDS_MAX: usize = 8;
 const SEED_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Refuses to end the log while it copies a range, because plain replication cannot finish that copy.
-pub fn check_end_of_log(config: &Config) -> anyhow::Result<()> {
-    if config.replication != Replication::Plain || !log::has_files(config) {
-        return Ok(());
-    }
-    let takes_part = |member: &&MemberRow| {
-        let log = member.report.as_ref().and_then(|report| report.figures.log.as_ref());
-        log.is_some_and(|log| log.rebuilding || log.shards_held > 0)
+/// Refuses `replication: plain` for a node that has the log of its cluster, before it writes anything past that log.
+pub fn check_plain(config: &Config, is_embedded: bool) -> anyhow::Result<()> {
+    let is_noted_in_datastore = || {
+        let settings = Settings { databases: config.served_databases(), ..Settings::default() };
+        let datastore = conversation::with_server(config, &config.datastore.address, SEED_TIMEOUT);
+        datastore.and_then(|mut datastore| has_clusters_log(&mut datastore, &settings)).unwrap_or(false)
     };
-    if let Some(member) = survey(config).iter().find(takes_part) {
-        bail!(
-            "replication: plain: the cluster cannot leave the log while {} takes part in the copy of a range; start this \
-             node with `replication: auto`, and wait for `dynomite admin check --wait`",
-            member.address()
-        );
+    let asks_datastore = config.protocol == Protocol::Resp && !config.seeds.is_empty();
+    if config.replication == Replication::Plain
+        && !is_embedded
+        && (log::has_note(config, Note::ClustersLog) || asks_datastore && is_noted_in_datastore())
+    {
+        bail!("replication: plain: {}", log::NEVER_LEFT);
     }
     Ok(())
 }

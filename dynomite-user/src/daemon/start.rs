@@ -225,6 +225,9 @@ pub fn start_workers(
         LogThread::start(cluster.clone(), LogStart { prepared, io, jobs: jobs.clone(), fills, start: parts.start })
     };
     let log = prepared.map(start).transpose()?;
+    if matches!(parts.start.configured, Configured::Plain | Configured::Never) && parts.options.admin_operation == 0 {
+        runtime.spawn(super::log::stop_beside_log(cluster.clone()));
+    }
     Ok(RunningNode { workers, cluster, seed_lists, jobs, log })
 }
 

@@ -1,11 +1,11 @@
-//! The ends of the writer's thread: the node stops, another process takes over, or the cluster leaves the log.
+//! The ends of the writer's thread: the node stops, another process takes over, or a provisional log ends.
 
 use dynomite_log::{EndsLog, Output, Remainder, Writer};
 
 use super::{CLOSE_TIMEOUT, MAINTENANCE, Prepared, Stage, Thread};
 
 impl Thread {
-    /// The cluster has left the log without this node. The datastore may have newer plain writes, so no entry is applied.
+    /// The log was provisional, and the cluster is plain. The datastore may have newer plain writes, so no entry is applied.
     pub(super) fn end_at_start(mut self) -> Option<Prepared> {
         self.surroundings.changed_ring(None).into_iter().for_each(|(_, ring)| self.writer.set_ring(ring));
         let until = self.options.clock.now() + 2 * CLOSE_TIMEOUT;

@@ -190,28 +190,6 @@ pub fn set_keys(cluster: &Cluster, count: usize) {
     assert_eq!(cluster.client(0).ask(&line), Value::ok());
 }
 
-/// All datastores are young, and the restarted one has a key again at once. So only its `run_id` shows the restart.
-#[test]
-fn a_datastore_that_restarts_just_after_the_end_of_the_log_gets_its_keys_back() {
-    let Some(mut cluster) = Cluster::start(Shape::log(1, 3, 2).line("enable_gossip: true")) else { return };
-    cluster.until_led();
-    set_keys(&cluster, 200);
-    let mut datastore = cluster.datastores().remove(0);
-    let is_new = |info: String| (0..4).any(|seconds| info.contains(&format!("uptime_in_seconds:{seconds}\r")));
-    until("the datastore has run for a while", || !is_new(datastore.ask("INFO server").text()));
-    let before = datastore.ask("DBSIZE");
-    assert_eq!(cluster.members[5].node.stop(), Some(0));
-    super::log_choice::restart_as_plain(&mut cluster.members[5].node);
-    until("the log has ended", || cluster.members[0].node.log().contains("has left the log"));
-    until("its marker is gone", || datastore.ask("INFO keyspace").text().lines().all(|line| !line.starts_with("db15")));
-    cluster.members[0].datastore.as_mut().expect("it has one").restart();
-    let mut datastore = cluster.datastores().remove(0);
-    assert_eq!(datastore.ask("SET dyn_o_mite:test 1"), Value::ok());
-    let node = &cluster.members[0].node;
-    let count = |datastore: &mut Client| Value::Integer(datastore.ask("KEYS old:*").elements().len() as i64);
-    assert!(holds_within(Duration::from_secs(30), || count(&mut datastore) == before), "{}", node.log());
-}
-
 #[test]
 fn memcached_is_warmed_by_reads() {
     let Some(cluster) = Cluster::start(Shape::plain_memcached(1, 2, 1).line("enable_gossip: true")) else { return };

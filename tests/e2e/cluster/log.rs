@@ -273,6 +273,9 @@ fn a_cluster_that_requires_the_log_refuses_a_node_without_it() {
     let node = &mut cluster.members[2].node;
     node.settings.lines.push("replication: plain".into());
     node.kill();
+    // With its position in the log the node would not even start.
+    cluster.members[2].datastore.as_mut().unwrap().restart();
+    let node = &mut cluster.members[2].node;
     node.launch();
     until("the link is refused", || cluster.members[0].node.log().contains("replication is '"));
     assert_eq!(cluster.client(0).ask("SET k v"), Value::ok());

@@ -1,10 +1,11 @@
-//! `replication: auto`: which clusters get the log, and how a cluster enters and leaves it without losing a write.
+//! `replication: auto`: which clusters get the log, and how a cluster enters it without losing a write.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use dynomite_tests::cluster::{Member, Placement, places, settings};
 use dynomite_tests::resp::words;
+use dynomite_tests::site::run;
 use dynomite_tests::{Client, Cluster, Datastore, Host, Kind, Node, SetOnDrop, Shape, Value, until};
 
 const COUNTERS: usize = 32;
@@ -23,9 +24,9 @@ pub fn state(node: &Node) -> String {
 }
 
 #[track_caller]
-fn until_plain<'a>(members: impl IntoIterator<Item = &'a Member>) {
+pub fn until_plain<'a>(members: impl IntoIterator<Item = &'a Member>) {
     for Member { node, .. } in members {
-        until("the node has left the log", || state(node).starts_with("off, because"));
+        until("the node is plain", || state(node).starts_with("off, because"));
         node.until_ready();
     }
 }
@@ -100,11 +101,20 @@ fn a_cluster_with_keys_begins_plain_and_so_does_a_node_that_is_replaced_in_it() 
 
 /// Starts a cluster that is plain because of its last node.
 pub fn start_plain(shape: Shape) -> Option<Cluster> {
-    let mut cluster = start(shape)?;
-    let (last, others) = cluster.members.split_last_mut().unwrap();
-    assert_eq!(last.node.stop(), Some(0));
-    restart_as_plain(&mut last.node);
-    until_plain(&*others);
+    let (places, mut members) = (places(&shape), Vec::new());
+    for place in places.iter().rev() {
+        let datastore = shape.start_datastore()?;
+        let mut settings = settings(&shape, place, &places, Some(&datastore));
+        settings.lines.extend(members.is_empty().then(|| "replication: plain".into()));
+        let node = Node::start_unchecked(settings);
+        until("the node answers", || node.try_stat("uptime").is_some());
+        members.insert(0, Member { place: place.clone(), node, datastore: Some(datastore) });
+    }
+    let cluster = Cluster { shape, members };
+    cluster.until_connected();
+    cluster.until_settled();
+    let (last, others) = cluster.members.split_last()?;
+    until_plain(others);
     let why = format!("off, because {} has no log", last.node.peer_address());
     until("the reason is shown", || state(&others[0].node) == why);
     Some(cluster)
@@ -200,7 +210,7 @@ fn a_replica_that_fails_to_begin_the_log_causes_no_error() {
     assert_eq!(cluster.datastores()[1].ask("ACL SETUSER default -hset"), Value::ok());
     while_counting(&mut cluster, &[0], |cluster| {
         restart_as_auto(&mut cluster.members[2].node);
-        until("the others have given up", || cluster.members[0].node.log().matches("has left the log").count() > 1);
+        until("the others have given up", || cluster.members[0].node.log().contains("gives up its provisional log"));
         until("the reason is shown", || state(&cluster.members[1].node).contains("the log cannot begin"));
     });
 }
@@ -225,10 +235,9 @@ fn a_node_with_the_files_of_an_earlier_log_is_rebuilt_and_changes_no_other_repli
     };
     let (listed, hidden) = (format!("- {}", away.place.seed()), format!("# {}", away.place.seed()));
     reseed(&mut cluster, (&listed, &hidden));
-    assert_eq!(cluster.members[1].node.stop(), Some(0));
-    restart_as_plain(&mut cluster.members[1].node);
-    until_plain(&cluster.members[..1]);
-    restart_as_auto(&mut cluster.members[1].node);
+    stop_and_detach(&mut cluster);
+    cluster.members.iter_mut().for_each(|member| member.node.launch());
+    cluster.until_connected();
     cluster.until_led();
     assert_eq!(["DEL old", "INCR k"].map(|line| cluster.client(0).ask(line).integer()), [Some(1), Some(2)]);
     reseed(&mut cluster, (&hidden, &listed));
@@ -254,76 +263,9 @@ fn a_datastore_that_lacks_what_the_log_needs_makes_the_cluster_plain() {
     }
 }
 
-#[test]
-fn a_node_that_comes_back_without_the_log_ends_it_and_gets_what_it_has_missed() {
-    let Some(mut cluster) = start(Shape::log(1, 3, 1)) else { return };
-    let (mut watcher, mut waiter) = (cluster.client(0), cluster.client(1));
-    let library = "#!lua name=l\nredis.register_function('f', function() end)";
-    assert_eq!(watcher.call(["FUNCTION", "LOAD", library]).text(), "l");
-    assert_eq!(watcher.ask("WATCH w"), Value::ok());
-    waiter.send(&words("BLPOP queue 0"));
-    assert!(waiter.is_silent(Duration::from_millis(50)));
-    while_counting(&mut cluster, &[0, 1], |cluster| {
-        assert_eq!(cluster.members[2].node.stop(), Some(0));
-        assert_eq!(cluster.client(0).ask("SET missed 1"), Value::ok());
-        restart_as_plain(&mut cluster.members[2].node);
-        until_plain(&cluster.members[..2]);
-    });
-    cluster.until_equal();
-    assert_eq!(cluster.client(0).ask("RPUSH queue job").integer(), Some(1));
-    assert_eq!(waiter.reply().elements()[1].text(), "job");
-    let replies = ["MULTI", "SET w 1", "EXEC", "GET w", "GET missed"].map(|line| watcher.ask(line));
-    assert_eq!(replies[2..], [Value::Null, Value::Null, Value::bulk("1")], "{replies:?}");
-    let mut datastore = cluster.datastores().remove(0);
-    assert_eq!(datastore.ask("FUNCTION LIST WITHCODE").elements()[0].elements()[7].text(), library);
-    assert_eq!([datastore.ask("SELECT 15"), datastore.ask("DBSIZE")], [Value::ok(), Value::Integer(0)]);
-}
-
-pub fn restart_as_plain(node: &mut Node) {
-    node.settings.lines.push("replication: plain".into());
-    node.restart();
-}
-
-#[test]
-fn a_replica_that_is_down_while_the_log_ends_brings_no_deleted_key_back() {
-    for has_directory in [true, false] {
-        let (directory, mut shape) =
-            (tempfile::tempdir().unwrap(), Shape::log(1, 3, 1).line("write_consistency: dc_quorum"));
-        shape.lines.extend(has_directory.then(|| format!("state_directory: {}", directory.path().display())));
-        let Some(mut cluster) = start(shape) else { return };
-        assert_eq!(cluster.client(1).ask("MSET deleted 1 kept 1"), Value::ok());
-        cluster.until_equal();
-        assert_eq!(cluster.members[1].node.stop(), Some(0));
-        assert_eq!(cluster.client(0).ask("DEL deleted").integer(), Some(1));
-        assert_eq!(cluster.members[2].node.stop(), Some(0));
-        restart_as_plain(&mut cluster.members[2].node);
-        until_plain(&cluster.members[..1]);
-        cluster.members[1].node.restart();
-        until_plain(&cluster.members[..2]);
-        cluster.until_equal();
-        assert_eq!(cluster.datastores()[1].ask("KEYS *"), Value::Array(vec![Value::bulk("kept")]));
-    }
-}
-
-#[test]
-fn the_writes_that_one_replica_has_alone_survive_the_end_of_the_log() {
-    for plain in [1, 2] {
-        let directory = tempfile::tempdir().unwrap();
-        let shape = Shape::log(1, 3, 1).line(&format!("state_directory: {}", directory.path().display()));
-        let Some(mut cluster) = start(shape) else { return };
-        assert_eq!(cluster.client(0).ask("SET n 10"), Value::ok());
-        cluster.until_equal();
-        [0, 2].into_iter().for_each(|member| assert_eq!(cluster.members[member].node.stop(), Some(0)));
-        assert_eq!(cluster.client(1).ask("INCRBY n 5").integer(), Some(15));
-        cluster.members[1].node.kill();
-        for member in [0, 2, 1] {
-            let node = &mut cluster.members[member].node;
-            if member == plain { restart_as_plain(node) } else { node.restart() }
-        }
-        until_plain(&cluster.members);
-        cluster.until_equal();
-        assert_eq!(cluster.datastores()[0].ask("GET n").text(), "15");
-    }
+pub fn stop_and_detach(cluster: &mut Cluster) {
+    cluster.members.iter_mut().for_each(|member| assert_eq!(member.node.stop(), Some(0)));
+    cluster.members.iter().for_each(|member| _ = run(&member.node.write_configuration(), "detach", 0));
 }
 
 #[test]

@@ -380,6 +380,53 @@ fn the_second_rack_leaves_while_clients_count() {
         leaving.node.post("/v1/leave?when=now");
         until("the rack has left", || cluster.members[0].node.log().contains("the cluster has 1 nodes now"));
     });
+    assert_log_has_stayed(&cluster);
+    assert!(cluster.members[0].node.has_log());
+}
+
+#[test]
+fn the_last_rack_keeps_the_log_across_restarts_and_its_nodes_leave_and_join() {
+    for has_directory in [true, false] {
+        let (directory, mut shape) = (tempfile::tempdir().unwrap(), at_quorum(gossiping(2, 3)));
+        shape.lines.extend(has_directory.then(|| format!("state_directory: {}", directory.path().display())));
+        let racks: [&[u32]; 2] = [&[QUARTER, 2 * QUARTER, 3 * QUARTER], &[QUARTER]];
+        let Some(mut cluster) = start_racks(shape, &racks) else { return };
+        fill(&cluster);
+        let leave = |cluster: &mut Cluster| {
+            let mut leaving = cluster.members.pop().unwrap();
+            leaving.node.post("/v1/leave?when=now");
+            until("it has left", || leaving.node.get("/state/get_state").contains("LEFT"));
+            for Member { node, .. } in &mut cluster.members {
+                until("it is no member", || {
+                    !node.get("/cluster_describe").contains(&format!("\"{}\"", leaving.place.host.0))
+                });
+                node.settings.lines.retain(|line| !line.contains(&leaving.place.seed()));
+            }
+            assert_eq!(leaving.node.stop(), Some(0));
+        };
+        let restart = |cluster: &mut Cluster| {
+            cluster.members.iter_mut().for_each(|member| assert_eq!(member.node.stop(), Some(0)));
+            for Member { node, .. } in &mut cluster.members {
+                if !node.settings.lines.iter().any(|line| line.starts_with("- ")) {
+                    node.settings.lines.retain(|line| line != "dyn_seeds:");
+                }
+                node.launch();
+            }
+            cluster.until_connected();
+            cluster.until_led();
+            assert_log_has_stayed(cluster);
+        };
+        leave(&mut cluster);
+        restart(&mut cluster);
+        while_counting(&mut cluster, &[0], |cluster| (0..2).for_each(|_| leave(cluster)));
+        assert_eq!(until_placed(&cluster), 232);
+        assert!(cluster.members[0].node.http("POST", "/v1/leave?when=now", "").1.contains("the last node"));
+        restart(&mut cluster);
+        let node = add(&mut cluster, (0, 3 * QUARTER + 5), Datastore::redis().unwrap());
+        node.until_ready();
+        assert_eq!(until_placed(&cluster), 232);
+        assert_log_has_stayed(&cluster);
+    }
 }
 
 #[test]

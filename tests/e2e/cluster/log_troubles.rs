@@ -4,7 +4,7 @@ use dynomite_tests::cluster::Member;
 use dynomite_tests::site::command;
 use dynomite_tests::{Client, Cluster, Datastore, Lan, Node, Shape, Value, until};
 
-use super::log_choice::{add, gossiping, restart_as_auto, restart_as_plain, start, state};
+use super::log_choice::{add, gossiping, restart_as_auto, start, start_plain, state};
 
 /// Waits until `admin check` at the first member names this trouble of the last one. The other members must have kept the log.
 #[track_caller]
@@ -272,14 +272,55 @@ fn the_first_log_leaves_databases_with_keys_alone_until_the_option_is_set() {
 }
 
 #[test]
-fn the_next_log_serves_the_databases_that_an_earlier_one_has_written() {
-    let Some(mut cluster) = start(Shape::log(1, 2, 1)) else { return };
-    assert_eq!(in_second_database(cluster.client(0), "INCR n"), "1");
-    until("both have the key", || cluster.datastores().into_iter().all(|one| in_second_database(one, "GET n") == "1"));
-    assert_eq!(cluster.members[1].node.stop(), Some(0));
-    restart_as_plain(&mut cluster.members[1].node);
-    until("the log has ended", || state(&cluster.members[0].node).starts_with("off"));
+fn a_plain_cluster_with_the_notes_of_an_earlier_log_changes_to_the_log_and_serves_its_databases() {
+    let Some(mut cluster) = start_plain(Shape::log(1, 2, 1)) else { return };
+    cluster.members.iter_mut().for_each(|member| assert_eq!(member.node.stop(), Some(0)));
+    let notes = "dyn_o_mite:log:0:positions:served 1 dyn_o_mite:log:0:positions:left 1";
+    for mut datastore in cluster.datastores() {
+        let lines = ["SELECT 1", "SET n 1", "SELECT 15", &format!("MSET {notes}")];
+        lines.into_iter().for_each(|line| assert_eq!(datastore.ask(line), Value::ok()));
+    }
+    // The node that has ended that log has kept its marker, because it had no directory.
+    let mut datastore = cluster.datastores().remove(1);
+    datastore.ask("SELECT 15");
+    assert_eq!(datastore.ask("HSET dyn_o_mite:log:0:positions field marker"), Value::Integer(1));
+    cluster.members.iter_mut().rev().for_each(|member| member.node.restart());
+    cluster.until_connected();
     restart_as_auto(&mut cluster.members[1].node);
     cluster.until_led();
     assert_eq!(in_second_database(cluster.client(1), "INCR n"), "2");
+    assert_eq!(datastore.ask("KEYS *:positions:*"), Value::Array(Vec::new()));
+}
+
+#[test]
+fn most_members_with_keys_and_no_position_are_unready_and_the_other_one_keeps_the_log() {
+    let Some((mut cluster, _directory)) = start_with_files(Shape::log(1, 3, 1)) else { return };
+    assert_eq!(cluster.client(0).ask("SET k v"), Value::ok());
+    cluster.until_equal();
+    for Member { node, .. } in &mut cluster.members[1..] {
+        assert_eq!(node.stop(), Some(0));
+        dynomite_tests::site::run(&node.write_configuration(), "detach", 0);
+    }
+    cluster.members[1..].iter_mut().for_each(|member| member.node.launch());
+    until_unready(&cluster, "its datastore has other keys");
+    for Member { node, .. } in &cluster.members[1..] {
+        until("the rebuild is accepted", || node.http("POST", "/v1/rebuild", "").0 < 300);
+    }
+    cluster.until_led();
+    cluster.until_equal();
+    assert_eq!(cluster.datastores()[1].ask("EXISTS k during"), Value::Integer(2));
+}
+
+#[test]
+fn an_unsuited_datastore_makes_only_its_node_unready() {
+    let Some((mut cluster, _directory)) = start_with_files(gossiping(2, 1)) else { return };
+    let datastore = Datastore::redis().unwrap();
+    let mut direct = datastore.client();
+    assert_eq!(direct.ask("ACL SETUSER default -restore"), Value::ok());
+    add(&mut cluster, (2, u32::MAX), datastore);
+    until_unready(&cluster, "the datastore refuses RESTORE");
+    assert_eq!(direct.ask("ACL SETUSER default +restore"), Value::ok());
+    cluster.until_led();
+    cluster.until_equal();
+    assert_eq!(direct.ask("GET during").text(), "1");
 }

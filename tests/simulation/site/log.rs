@@ -78,9 +78,11 @@ impl ModeEnvironment for Site {
         lock(self.disk()).notes.contains(&note)
     }
 
-    fn save_note(&self, note: Note) -> io::Result<()> {
+    fn save_note(&self, note: Note, holds: bool) -> io::Result<()> {
         let mut disk = lock(self.disk());
-        if disk.has_files() {
+        if !holds {
+            disk.notes.remove(&note);
+        } else if disk.has_files() {
             disk.notes.insert(note);
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! A run in which a cluster chooses, enters and leaves the log by the daemon's own code, while clients write.
+//! A run in which a cluster chooses, enters and keeps the log by the daemon's own code, while clients write.
 //!
 //! The run is a series of episodes. In each an operator starts or restarts nodes, and at most one fault begins at a random step of
 //! the change. `checks` says what must hold during an episode and after it.
@@ -12,14 +12,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dynomite_base::{Moment, lock};
-use dynomite_mode::{LogView, Start};
+use dynomite_log::Settings;
+use dynomite_mode::{LogView, Start, must_have_log};
 use dynomite_ring::{ConsistencyLevel, Token};
 use dynomite_state::Phase;
 use dynomite_tests::random::Random;
 
 use self::clients::{Key, WritingClient};
 use self::processes::Setup;
-use self::troubles::Trouble;
+use self::troubles::{NOTICE_MAX, Trouble};
 use super::{Member, Scenario, World, ring_node};
 use crate::faults::Fault;
 use crate::node::Levels;
@@ -50,7 +51,7 @@ pub struct Modes {
     stops_without_files: Vec<Moment>,
     /// When a node was last stopped or started, or a fault was last in force.
     disturbed_at: Moment,
-    /// All nodes have had the log together, and no operator has asked for plain replication since.
+    /// All nodes have had the log together, and no operator has detached them since.
     must_keep_log: bool,
     /// The cluster has keys from before the log, and has not changed to it yet.
     has_plain_keys: bool,
@@ -171,9 +172,10 @@ impl World {
     pub(super) fn play_modes(&mut self) -> Result<(), String> {
         self.begin_cluster()?;
         for _ in 0..=self.random.below(2) {
-            match self.random.one_in(3) {
-                true => self.trouble_one_node()?,
-                false => self.leave_and_return()?,
+            match self.random.below(4) {
+                0 => self.trouble_one_node()?,
+                1 => self.refuse_plain_node()?,
+                _ => self.detach_and_return()?,
             }
         }
         self.modes().unchecked = 0;
@@ -246,21 +248,45 @@ impl World {
         }
     }
 
-    fn leave_and_return(&mut self) -> Result<(), String> {
+    /// A node without clients starts with plain replication. It must notice the log, and the others must keep that.
+    fn refuse_plain_node(&mut self) -> Result<(), String> {
         let number = self.random.below(self.members.len());
-        self.plan_fault();
-        self.run_for_up_to(1000)?;
-        self.modes().must_keep_log = false;
-        self.restart(number, Setup::Plain)?;
-        if self.random.one_in(4) {
-            // The fault may still be in force, so some nodes may never see the plain one.
-            self.run_for_up_to(2000)?;
-        } else {
-            self.expect_settled(Phase::Plain)?;
-            self.store_stray_key();
-            self.plan_fault();
+        self.stop(number)?;
+        self.modes().hosts[number].setup = Setup::WithoutLog;
+        self.start_unless_running(number);
+        self.modes().hosts[number].is_stopping = true;
+        let until = self.now + NOTICE_MAX;
+        while !self.members[number].healer.as_ref().is_some_and(|healer| must_have_log(&*healer.site)) {
+            if until < self.now {
+                return Err(format!("a plain node goes on beside the log: node {number}"));
+            }
+            self.run_until(self.now + TICK / 4)?;
         }
-        self.restart(number, Setup::Auto)?;
+        self.kill(number);
+        self.modes().hosts[number].setup = Setup::Auto;
+        self.run_for_up_to(3000)?;
+        self.start_unless_running(number);
+        self.expect_settled(Phase::Log)
+    }
+
+    /// An operator stops and detaches all nodes, and starts one of them as plain. Later the cluster changes to the log again.
+    fn detach_and_return(&mut self) -> Result<(), String> {
+        let (count, plain) = (self.members.len(), self.random.below(self.members.len()));
+        self.stop_load()?;
+        self.run_until(self.now + Duration::from_secs(2))?;
+        (0..count).try_for_each(|number| self.stop(number))?;
+        self.note("all nodes are detached".to_owned());
+        for number in 0..count {
+            let (now, own) = (self.now, Settings::default().own_database());
+            self.members[number].store.within(own.into(), |store| store.ask(&[b"FLUSHDB"], now));
+            lock(&self.modes().hosts[number].disk).delete();
+        }
+        (self.modes().must_keep_log, self.modes().hosts[plain].setup) = (false, Setup::Plain);
+        (0..count).for_each(|number| self.start_unless_running((plain + number) % count));
+        self.expect_settled(Phase::Plain)?;
+        self.store_stray_key();
+        self.plan_fault();
+        self.restart(plain, Setup::Auto)?;
         self.expect_settled(Phase::Log)
     }
 

@@ -1,9 +1,9 @@
-//! Chooses between the log and plain replication at the start, and then watches for a reason to leave the log.
+//! Chooses between the log and plain replication at the start, and then follows the members until the log is the cluster's.
 //!
 //! A node with the files or the marker of a log chooses the log, and so does a node with an empty datastore, unless `members`
 //! objects. A node with other keys starts plain, because its neighbours may have begun a log only since they are empty.
 //!
-//! A node whose own trouble rules out the log of its cluster is unready instead, because a plain node would end that log.
+//! A node whose own trouble rules out the log of its cluster is unready until that trouble ends.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use dynomite_state::{Basis, DatastoreFault, Phase, Replicates, Rule};
 use crate::datastore::{self, Content, HAD_KEYS};
 use crate::environment::{ModeEnvironment, Note};
 use crate::members::{Members, ask_again};
-use crate::start::Start;
+use crate::start::{Configured, Start};
 use crate::view::LogView;
 
 const PERIOD: Duration = Duration::from_millis(5);
@@ -29,22 +29,16 @@ const CALLERS_TIMEOUT: Duration = Duration::from_millis(2500);
 /// A datastore that refuses commands is tried again so often.
 const REFUSAL_PERIOD: Duration = Duration::from_secs(1);
 const LACKS_RACKS: &str = "its ring has one rack, but its cluster has had several; check its seeds and DNS, or start it \
-                           once with replication: plain if the other racks are gone for good";
+                           once with replication: log if the other racks are gone for good";
 const HAS_FOREIGN_KEYS: &str = "its datastore has other keys, which `dynomite import --missing` copies into the cluster; give it that \
      datastore's URL once for each database, because `dynomite admin rebuild` then deletes what the cluster lacks";
+const OUTVOTED: &str = "most members use plain replication; if this node's log is a leftover, stop the node and run \
+                        `dynomite detach`; otherwise stop all those members, and then start them again";
 const MERGES_KEYS: &str = "it first gives the cluster the keys that it has written alone, which needs a quorum";
 
-/// Returns why `replication: auto` has no log on this ring.
+/// Returns why `replication: auto` begins no log on this ring.
 pub fn ring_objection(topology: &Topology) -> Option<&'static str> {
     topology.has_one_copy().then_some("the cluster has one rack")
-}
-
-/// Ends the log if it cannot serve the ring that the node is about to use. Only an operator takes members out of a ring.
-pub fn on_next_ring(cluster: &dyn ModeEnvironment, next: &Topology) {
-    let mode = &cluster.shared().mode;
-    if let Some(why) = ring_objection(next).filter(|_| mode.has_log()) {
-        mode.object(|| why.to_owned(), cluster.now());
-    }
 }
 
 /// Returns true if this node has the log, and so has every member that it reaches.
@@ -92,13 +86,21 @@ struct Findings {
 
 impl Findings {
     fn had_log(&self) -> bool {
-        self.has_files || self.content == Some(Content::Logged)
+        self.has_files || matches!(self.content, Some(Content::Logged(_)))
     }
 }
 
 impl Chooser<'_> {
     fn object(&self, why: impl Into<String>) {
         self.cluster.shared().mode.object(|| why.into(), self.cluster.now());
+    }
+
+    fn is_log_required(&self) -> bool {
+        self.start.configured == Configured::Log
+    }
+
+    fn has_note(&self, found: &Findings, note: Note) -> bool {
+        self.cluster.has_note(note) || matches!(&found.content, Some(Content::Logged(notes)) if notes.contains(&note))
     }
 
     fn has_links(&self) -> bool {
@@ -153,7 +155,9 @@ impl Chooser<'_> {
         };
         self.set_trouble(None);
         let is_examined = found.had_log() || found.content == Some(Content::Empty);
-        if runs_writer && cluster.verifier().basis() < Some(Basis::Own) && is_examined {
+        if runs_writer && mode.keeps_log() && !self.is_log_required() {
+            cluster.verifier().announce(Replicates::Undecided, Basis::Cluster);
+        } else if runs_writer && cluster.verifier().basis() < Some(Basis::Own) && is_examined {
             cluster.verifier().announce(Replicates::Undecided, Basis::Own);
         }
         Choice { runs_writer, was_empty: found.content == Some(Content::Empty), has_begun_alone: found.has_begun_alone }
@@ -163,39 +167,37 @@ impl Chooser<'_> {
     fn judge(&self, found: &Findings, has_asked: bool) -> Verdict {
         let (cluster, mode, members) = (self.cluster, &self.cluster.shared().mode, Members::of(self.cluster));
         let is_settled = cluster.has_tried_links() || found.waited >= LINKS_TIMEOUT;
-        let is_clusters =
-            members.has_clusters_log || found.has_met_log || cluster.verifier().basis() == Some(Basis::Cluster);
-        // A member that is not reached yet may show that the plain ones are alone.
-        let objection = members.objection(is_clusters || !is_settled).filter(|_| !mode.is_log_required());
-        match (mode.objection().or(objection), ring_objection(&cluster.topology())) {
+        let one_rack = ring_objection(&cluster.topology());
+        let is_unfit = matches!(found.content, Some(Content::Keys | Content::Unsuited(_)));
+        let own = if is_unfit { Replicates::PlainForNow } else { Replicates::Undecided };
+        let has_member_with_log = members.require_log(&own);
+        let is_clusters = has_member_with_log
+            || found.has_met_log && one_rack.is_none() && !members.outvote_log(&own)
+            || self.has_note(found, Note::ClustersLog) && Rule::ClustersLog.holds();
+        let keeps_log = mode.set_keeps_log(is_clusters || self.is_log_required());
+        // The datastore, or a member that is not reached yet, may show that the cluster has the log.
+        let objection = members.objection().filter(|_| !keeps_log && is_settled && has_asked);
+        match (mode.objection().or(objection), one_rack) {
             (Some(why), _) if !found.has_files || cluster.shared().fence.knows_ring() => return Verdict::Plain(why),
             _ if !cluster.shared().fence.knows_ring() => return Verdict::Wait,
-            _ if mode.is_log_required() => return Verdict::Log,
-            (_, Some(why)) if has_asked => return self.judge_one_rack(found, why),
-            (_, Some(_)) => return Verdict::Wait,
-            (_, None) => {}
+            _ if self.is_log_required() => return Verdict::Log,
+            (_, Some(_)) if !has_asked || !is_settled => return Verdict::Wait,
+            (_, Some(why)) if !has_member_with_log => return self.judge_one_rack(found, why),
+            _ => {}
         }
         let is_alone = !self.has_links() && found.waited < cluster.log_settings().alone_time;
-        let yields = is_clusters && !members.are_most_lone(true);
         match &found.content {
-            Some(Content::Left) => {
-                cluster.verifier().announce(Replicates::Undecided, Basis::Cluster);
-                Verdict::Plain("this node has left the log before its start".to_owned())
-            }
             _ if !is_settled => Verdict::Wait,
             _ if found.had_log() => Verdict::Log,
             None if members.has_log() && found.waited >= LINKS_TIMEOUT => Verdict::Log,
             None => Verdict::Wait,
             // A member that answers within this time may rule out the log before a request has reached it.
             Some(Content::Empty) if is_alone => Verdict::Wait,
-            Some(Content::Empty | Content::Logged) => Verdict::Log,
+            Some(Content::Empty | Content::Logged(_)) => Verdict::Log,
             // The writer leaves the keys alone, and passes requests to other replicas.
-            Some(Content::Keys) if yields => {
-                cluster.verifier().announce(Replicates::Undecided, Basis::Cluster);
-                Verdict::Log
-            }
+            Some(Content::Keys) if keeps_log => Verdict::Log,
             Some(Content::Keys) => Verdict::Plain(HAD_KEYS.to_owned()),
-            Some(Content::Unsuited(why)) if yields => Verdict::Trouble(why.clone()),
+            Some(Content::Unsuited(why)) if keeps_log => Verdict::Trouble(why.clone()),
             Some(Content::Unsuited(why)) => Verdict::Plain(why.clone()),
         }
     }
@@ -206,12 +208,22 @@ impl Chooser<'_> {
         let is_member = found.rejoins
             || found.has_begun_alone == Some(true)
             || found.had_log()
-            || !matches!(found.content, Some(Content::Keys | Content::Left));
+            || !matches!(found.content, Some(Content::Keys));
         match () {
+            // Removed nodes may still call. A node without any seed would take the keys of its neighbours for its own.
+            () if self.has_note(found, Note::OneRack) && (!has_no_seed || found.waited >= CALLERS_TIMEOUT) => {
+                Verdict::Log
+            }
             () if found.has_met_log && is_member => Verdict::Trouble(LACKS_RACKS.to_owned()),
             () if (found.had_log() || has_no_seed && is_member) && found.waited < CALLERS_TIMEOUT => Verdict::Wait,
             () if found.had_log() && self.start.may_lack_members() && Rule::ClustersLog.holds() => {
                 Verdict::Trouble(LACKS_RACKS.to_owned())
+            }
+            () if found.has_files
+                || self.cluster.shared().mode.keeps_log()
+                || found.had_log() && self.cluster.has_memcached() =>
+            {
+                Verdict::Log
             }
             // The datastore may have a marker.
             () if has_no_seed && found.content.is_none() => Verdict::Wait,
@@ -232,22 +244,27 @@ impl Chooser<'_> {
         }
     }
 
-    /// Returns when the log begins to end, or the node stops.
+    /// Returns when a provisional log begins to end, or the node stops.
     pub fn watch(&self, view: &LogView) {
         let (cluster, mode, verifier) = (self.cluster, &self.cluster.shared().mode, self.cluster.verifier());
         let goes_on = |_: &u64| mode.phase() == Phase::Log && !cluster.shared().node.is_draining();
+        let mut noted = None;
         for round in (0_u64..).take_while(goes_on) {
             let is_clusters = verifier.basis() == Some(Basis::Cluster);
-            // A replica that workers reach and the writer does not may have left the log.
+            // A replica that workers reach and the writer does not may be plain.
             let may_differ = |node: &Node, replicates, basis| {
                 view.misses(node) || replicates != Replicates::Log || !is_clusters && basis == Some(Basis::Guess)
             };
-            if !mode.is_log_required() {
+            if !self.is_log_required() {
                 ask_again(cluster, |node, replicates, basis| round % 5 == 4 && may_differ(node, replicates, basis));
             }
             self.follow_members(view);
-            if round % 10 == 0 {
-                self.keep_notes(round % 100 == 0);
+            let is_clusters = verifier.basis() == Some(Basis::Cluster);
+            let has_one_rack = is_clusters && cluster.topology().has_one_copy();
+            let notes = [(Note::ClustersLog, is_clusters), (Note::OneRack, has_one_rack)];
+            let is_changed = noted.replace(notes) != Some(notes);
+            if is_changed || round % 10 == 0 {
+                self.keep_notes(&notes, is_changed || round % 100 == 0);
             }
             cluster.sleep(ASK_PERIOD);
         }
@@ -260,36 +277,45 @@ impl Chooser<'_> {
             let status = lock(&view.status);
             (status.has_foreign_keys, status.obstacle.is_none() && status.shards > 0)
         };
-        let one_rack = ring_objection(&cluster.topology());
+        let mode = &cluster.shared().mode;
         if is_ready {
             verifier.raise_basis(Replicates::Log, Basis::Own);
         }
         let is_examined = verifier.basis() >= Some(Basis::Own);
-        if (members.has_clusters_log || members.have_all_log() && is_examined && one_rack.is_none())
-            && verifier.raise_basis(Replicates::Log, Basis::Cluster)
+        if (members.require_log(&Replicates::Log) || members.have_all_log() && is_examined) && mode.set_keeps_log(true)
         {
-            self.keep_notes(false);
+            verifier.raise_basis(Replicates::Log, Basis::Cluster);
         }
-        let is_clusters = verifier.basis() == Some(Basis::Cluster);
-        let of_keys = (has_foreign_keys && !is_clusters).then(|| HAD_KEYS.to_owned());
-        let why = of_keys.or(members.objection(is_clusters)).or(one_rack.map(str::to_owned));
-        why.into_iter().for_each(|why| self.object(why));
-        let trouble = if view.merges_keys.load(Ordering::Relaxed) { MERGES_KEYS } else { HAS_FOREIGN_KEYS };
-        let keeps_log = is_clusters || cluster.shared().mode.is_log_required();
-        cluster.shared().mode.set_trouble((has_foreign_keys && keeps_log).then_some(trouble));
+        let objection = has_foreign_keys.then(|| HAD_KEYS.to_owned()).or_else(|| members.objection());
+        objection.into_iter().for_each(|why| self.object(why));
+        let is_outvoted = mode.keeps_log() && members.outvote_log(&Replicates::Log);
+        self.set_outvoted(is_outvoted);
+        let of_keys = if view.merges_keys.load(Ordering::Relaxed) { MERGES_KEYS } else { HAS_FOREIGN_KEYS };
+        mode.set_trouble(is_outvoted.then_some(OUTVOTED).or((has_foreign_keys && mode.keeps_log()).then_some(of_keys)));
     }
 
-    /// Writes the notes again that a new directory or a restarted datastore lacks.
-    fn keep_notes(&self, asks_datastore: bool) {
+    /// Neither clients nor plain members may use a datastore that misses the writes of most members.
+    fn set_outvoted(&self, is_outvoted: bool) {
+        let (shared, fault) = (self.cluster.shared(), |is_outvoted: bool| is_outvoted.then_some(DatastoreFault::Log));
+        if shared.fence.state().is_outvoted != is_outvoted {
+            shared.fence.change(|fence| fence.is_outvoted = is_outvoted);
+            shared.datastore.report_datastore(fault(!is_outvoted), fault(is_outvoted));
+        }
+    }
+
+    /// Also writes the notes again that a new directory or a restarted datastore lacks.
+    fn keep_notes(&self, notes: &[(Note, bool)], asks_datastore: bool) {
         let (cluster, spares) = (self.cluster, self.cluster.shared().mode.spares_databases());
-        let notes = [
-            (cluster.verifier().basis() == Some(Basis::Cluster), Note::ClustersLog),
-            (spares, Note::OnlyFirstDatabase),
-        ];
-        let mut missing = notes.into_iter().filter(|(holds, note)| *holds && !cluster.has_note(*note));
-        let saved = missing.try_for_each(|(_, note)| cluster.save_note(note));
-        let marked = if spares && asks_datastore { datastore::spare_databases(cluster) } else { Ok(()) };
-        if let Err(error) = saved.and(marked) {
+        let all = notes.iter().copied().chain(spares.then_some((Note::OnlyFirstDatabase, true)));
+        let mut wrong = all.filter(|(note, holds)| cluster.has_note(*note) != *holds);
+        let mut saved = wrong.try_for_each(|(note, holds)| cluster.save_note(note, holds));
+        if asks_datastore && spares {
+            saved = saved.and(datastore::spare_databases(cluster));
+        }
+        if asks_datastore && !cluster.has_memcached() && notes.contains(&(Note::ClustersLog, true)) {
+            saved = saved.and(datastore::save_notes(cluster, notes));
+        }
+        if let Err(error) = saved {
             tracing::debug!("a note of the log is not saved yet: {error}");
         }
     }

@@ -3,12 +3,12 @@
 use std::io;
 
 use dynomite_log::memcached::POSITIONS;
-use dynomite_log::{ONLY_FIRST_DATABASE, Settings};
+use dynomite_log::{ONLY_FIRST_DATABASE, Settings, Value};
 use dynomite_replication::Conversation;
 use dynomite_replication::healing::required_commands::is_denial;
 use dynomite_state::Rule;
 
-use crate::environment::ModeEnvironment;
+use crate::environment::{ModeEnvironment, Note};
 use crate::memcached;
 use crate::memcached::trial::Trial;
 
@@ -19,13 +19,11 @@ const NEEDED: [&str; 7] =
 
 #[derive(PartialEq, Eq)]
 pub enum Content {
-    /// The datastore has the position of a log.
-    Logged,
+    /// The datastore has the position of a log, and these notes.
+    Logged(Vec<Note>),
     Empty,
     /// The datastore has keys, and no position.
     Keys,
-    /// The node has left a log by an order or among few members, so the others may still have that log.
-    Left,
     /// The datastore refuses a command that the log needs. It is empty, or a memcached.
     Unsuited(String),
 }
@@ -35,8 +33,7 @@ pub fn content(cluster: &dyn ModeEnvironment) -> io::Result<Content> {
         let server = memcached::server(cluster)?;
         return Ok(match server.refusal {
             Some(why) => Content::Unsuited(why),
-            None if memcached::has(cluster, memcached::LEFT)? => Content::Left,
-            None if memcached::has(cluster, POSITIONS)? => Content::Logged,
+            None if memcached::has(cluster, POSITIONS)? => Content::Logged(Vec::new()),
             None if server.items > 0 => Content::Keys,
             None => Trial::default().run(cluster)?.map_or(Content::Empty, Content::Unsuited),
         });
@@ -46,10 +43,10 @@ pub fn content(cluster: &dyn ModeEnvironment) -> io::Result<Content> {
     let has_other_keys = datastore.used_databases().is_ok_and(|used| used.len() > 1);
     let is_selected = !ask(&mut datastore, &format!("SELECT {}", settings.own_database()))?.starts_with(b"-");
     let marker = ask(&mut datastore, &format!("EXISTS {}", settings.own_keys()[0]))?;
-    let has_left = ask(&mut datastore, &format!("EXISTS {}", left_key(&settings)))? == b":1\r\n";
     Ok(match () {
-        () if is_selected && has_left => Content::Left,
-        () if is_selected && marker == b":1\r\n" && !is_denial(&keys) => Content::Logged,
+        () if is_selected && marker == b":1\r\n" && !is_denial(&keys) => {
+            Content::Logged(notes(&mut datastore, &settings)?)
+        }
         () if has_other_keys || matches!(keys[..], [b':', b'1'..=b'9', ..]) => Content::Keys,
         () => refusal(cluster)?.map_or(Content::Empty, Content::Unsuited),
     })
@@ -98,22 +95,40 @@ fn served_key(settings: &Settings) -> String {
     format!("{}:served", settings.own_keys()[0])
 }
 
-fn left_key(settings: &Settings) -> String {
-    format!("{}:left", settings.own_keys()[0])
+/// Returns the hash that has notes for a node without a directory. They count only beside a marker.
+pub fn notes_key(settings: &Settings) -> String {
+    settings.own_key("notes")
 }
 
-/// Makes later starts find `Content::Left`.
-pub fn note_left(cluster: &dyn ModeEnvironment) -> io::Result<()> {
-    if cluster.has_memcached() {
-        return memcached::note(cluster, memcached::LEFT);
-    }
-    own_database(cluster)?.0.ask(&["SET", &left_key(&cluster.log_settings()), "1"]).map(drop)
+/// The database of the log's keys must be selected.
+fn notes(datastore: &mut Conversation, settings: &Settings) -> io::Result<Vec<Note>> {
+    let reply = ask(datastore, &format!("HKEYS {}", notes_key(settings)))?;
+    let is_noted = |note: &Note| Value::of(&reply).texts().contains(&note.name().as_bytes());
+    Ok([Note::ClustersLog, Note::OneRack].into_iter().filter(is_noted).collect())
 }
 
-/// Deletes the notes that are kept between two logs.
+/// Writes the notes that hold, and deletes the others.
+pub fn save_notes(cluster: &dyn ModeEnvironment, wanted: &[(Note, bool)]) -> io::Result<()> {
+    let ((mut datastore, _), settings) = (own_database(cluster)?, cluster.log_settings());
+    let (saved, key) = (notes(&mut datastore, &settings)?, notes_key(&settings));
+    wanted.iter().filter(|(note, holds)| saved.contains(note) != *holds).try_for_each(|(note, holds)| match holds {
+        true => datastore.ask(&["HSET", &key, note.name(), "1"]).map(drop),
+        false => datastore.ask(&["HDEL", &key, note.name()]).map(drop),
+    })
+}
+
+/// Returns true if this Redis has a position in the log of a whole cluster.
+pub fn has_clusters_log(datastore: &mut Conversation, settings: &Settings) -> io::Result<bool> {
+    datastore.ask(&["SELECT", &settings.own_database().to_string()])?;
+    Ok(notes(datastore, settings)?.contains(&Note::ClustersLog)
+        && datastore.ask(&["EXISTS", &settings.own_keys()[0]])? == "1")
+}
+
+/// Deletes the notes of an earlier log.
 pub fn forget_last_log(cluster: &dyn ModeEnvironment) -> io::Result<()> {
     let settings = cluster.log_settings();
-    own_database(cluster)?.0.ask(&["DEL", &served_key(&settings), &left_key(&settings)]).map(drop)
+    let keys = [served_key(&settings), settings.own_key("positions:left"), notes_key(&settings)];
+    own_database(cluster)?.0.ask(&["DEL", &keys[0], &keys[1], &keys[2]]).map(drop)
 }
 
 /// Returns true if further databases have keys, and the configuration does not say whose they are. A datastore may deny INFO.

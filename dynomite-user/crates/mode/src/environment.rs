@@ -16,6 +16,18 @@ pub enum Note {
     ClustersLog,
     /// The further databases have keys of another program.
     OnlyFirstDatabase,
+    /// The cluster's log has served a ring with one rack last, so no seed is missing from such a ring.
+    OneRack,
+}
+
+impl Note {
+    pub fn name(self) -> &'static str {
+        match self {
+            Note::ClustersLog => "all-members",
+            Note::OnlyFirstDatabase => "only-first-database",
+            Note::OneRack => "one-rack",
+        }
+    }
 }
 
 pub trait ModeEnvironment: ClusterEnvironment {
@@ -39,15 +51,15 @@ pub trait ModeEnvironment: ClusterEnvironment {
     fn try_log_files(&self) -> io::Result<()>;
     fn delete_log_files(&self) -> io::Result<()>;
     fn has_note(&self, note: Note) -> bool;
-    /// Does nothing while the log has no directory.
-    fn save_note(&self, note: Note) -> io::Result<()>;
+    /// Writes or deletes a note. Does nothing while the log has no directory.
+    fn save_note(&self, note: Note, holds: bool) -> io::Result<()>;
 }
 
 /// The thread that runs one writer after the other. Calls of the workers wait while it has none.
 pub trait WriterThread {
     /// Starts a writer for the node that `begin` returns. `None`: the node stops, and `begin` was not called.
     fn start(&mut self, settings: Settings, begin: impl FnOnce() -> NodeOfLog) -> Option<()>;
-    /// Returns when the log of that writer has ended. `None`: the node stops.
+    /// Returns when the provisional log of that writer has ended. `None`: the node stops.
     fn await_end(&mut self) -> Option<()>;
     /// Fails the waiting calls. They come only from workers that were not idle in time at the end of a log.
     fn refuse_calls(&mut self);

@@ -100,15 +100,15 @@ impl Follower {
         self.run_log(writer, alone_time, chooser).map(|()| false)
     }
 
-    /// Returns when the log has ended. `None`: the node stops.
+    /// Returns when a provisional log has ended. `None`: the node stops.
     fn run_log(&self, writer: &mut impl WriterThread, alone_time: Duration, chooser: &Chooser<'_>) -> Option<()> {
         let cluster = &*self.to_plain.cluster;
         let (is_switch, has_only_copy) = (switch::enters_with_data(cluster), switch::has_only_copy(cluster));
         let choose = || cluster.shared().mode.choose_log(cluster.now());
         let databases = cluster.shared().mode.served(self.to_plain.settings.databases);
-        // The members of a new log have yet to show that all of them have begun it.
+        // A node may still give up a new log until that has a leader, so no member may count on it before.
         let is_new = cluster.shared().mode.phase() == Phase::Entering;
-        let basis = if is_new { Basis::Own } else { cluster.verifier().basis().unwrap_or(Basis::Guess) };
+        let basis = if is_new { Basis::Guess } else { cluster.verifier().basis().unwrap_or(Basis::Guess) };
         writer.start(Settings { databases, alone_time, has_only_copy, ..self.to_plain.settings.clone() }, || {
             let node = NodeOfLog::new(self.view.clone(), self.to_plain.clone());
             cluster.verifier().announce(Replicates::Log, basis);
@@ -120,6 +120,9 @@ impl Follower {
         if is_switch {
             switch::await_leader(cluster, &self.view);
             choose();
+            if cluster.shared().mode.phase() == Phase::Log {
+                cluster.verifier().raise_basis(Replicates::Log, Basis::Own);
+            }
         }
         chooser.watch(&self.view);
         writer.await_end()

@@ -1,14 +1,13 @@
 //! Reads from the handshakes how the other members replicate, and says which side yields if they disagree.
 //!
-//! Each node names the `Basis` of its mode. A mode is the cluster's once all members have had it together, and a node passes
-//! that on to the nodes that follow it.
+//! | the log is | the side that yields |
+//! |---|---|
+//! | provisional | the log, to any plain member |
+//! | the cluster's | the plain nodes, which are unready until they can join the log |
+//! | the cluster's, and outvoted | neither: the nodes with the log keep it, and are unready |
 //!
-//! | the log is | plain replication is | the side that yields |
-//! |---|---|---|
-//! | any | ordered, an earlier release's, or the cluster's | the log |
-//! | a node's own choice | a node's own choice | the log, which may have begun only because its nodes were empty |
-//! | the cluster's | the own choice of most members | the log, which they may have left while its nodes were away |
-//! | the cluster's | the own choice of other members | these members, which are unready until they can join the log |
+//! A log is *outvoted* if most members serve with plain replication, and one of them has chosen that without seeing the log. The
+//! log may then be a leftover, such as an old disk or a node that was not detached, and must not stop a working cluster.
 
 use dynomite_base::log::shown;
 use dynomite_ring::Node;
@@ -22,15 +21,15 @@ use crate::environment::ModeEnvironment;
 pub struct Members {
     /// The number of members, with this node.
     count: usize,
-    /// A reason against the log that every node must follow.
-    pub order: Option<String>,
-    /// The members that are plain by their own choice.
-    pub lone: Vec<String>,
+    /// The addresses of the plain members.
+    plain: Vec<String>,
+    /// The number of those among them that could have the log.
+    plain_for_now: usize,
     /// The members with the log, and those of them that have examined their datastores.
     logs: usize,
     examined_logs: usize,
     /// A member has the log of the whole cluster.
-    pub has_clusters_log: bool,
+    has_clusters_log: bool,
 }
 
 impl Members {
@@ -39,14 +38,11 @@ impl Members {
         let mut members = Members { count: topology.nodes().count(), ..Members::default() };
         for (_, node) in topology.nodes().skip(1).filter(|(_, node)| cluster.peer(node).has_links) {
             let address = address_of(node);
-            let has_no_log = || format!("{} has no log", shown(&address));
             match verifier.mode_at(&address) {
-                Some((Replicates::PlainForNow, Some(Basis::Own))) => members.lone.push(has_no_log()),
-                None | Some((Replicates::Plain | Replicates::PlainForNow, _)) => {
-                    members.order.get_or_insert_with(has_no_log);
-                }
-                Some((Replicates::Log, _)) if !verifier.reads_log_of(&address) => {
-                    members.order.get_or_insert(format!("{} uses a newer version of the log", shown(&address)));
+                None | Some((Replicates::Plain, _)) => members.plain.push(address),
+                Some((Replicates::PlainForNow, _)) => {
+                    members.plain.push(address);
+                    members.plain_for_now += 1;
                 }
                 Some((Replicates::Log, basis)) => {
                     members.logs += 1;
@@ -68,19 +64,26 @@ impl Members {
         self.examined_logs + 1 == self.count && Rule::ClustersLog.holds()
     }
 
-    pub fn are_all_plain(&self) -> bool {
-        self.lone.len() + 1 == self.count
+    /// Returns true if all other members are plain, or one of them can never have the log.
+    pub fn are_plain_cluster(&self) -> bool {
+        self.plain.len() + 1 == self.count || self.plain.len() > self.plain_for_now
     }
 
-    /// Returns true if most members are plain by their own choice. `is_lone`: this node counts among them.
-    pub fn are_most_lone(&self, is_lone: bool) -> bool {
-        2 * (self.lone.len() + usize::from(is_lone)) > self.count
+    /// `own`: how this node replicates, or would without the log.
+    pub fn outvote_log(&self, own: &Replicates) -> bool {
+        let is_plain = matches!(own, Replicates::Plain | Replicates::PlainForNow);
+        2 * (self.plain.len() + usize::from(is_plain)) > self.count
+            && (self.plain_for_now > 0 || *own == Replicates::PlainForNow)
     }
 
-    /// Returns why this node cannot have the log. `is_clusters`: its log is known to be the cluster's.
-    pub fn objection(&self, is_clusters: bool) -> Option<String> {
-        let yields = !is_clusters || self.are_most_lone(false);
-        self.order.as_ref().or(self.lone.first().filter(|_| yields)).cloned()
+    /// Returns true if a member has the cluster's log, and that is not outvoted.
+    pub fn require_log(&self, own: &Replicates) -> bool {
+        self.has_clusters_log && !self.outvote_log(own)
+    }
+
+    /// Returns why this node cannot have a provisional log.
+    pub fn objection(&self) -> Option<String> {
+        self.plain.first().map(|address| format!("{} has no log", shown(address)))
     }
 }
 

@@ -8,14 +8,16 @@ use std::time::Duration;
 
 use dynomite_log::memcached::{POSITIONS, SERVER_QUESTIONS, Server, first_positions, write_meta};
 use dynomite_protocol::Expect;
+use dynomite_protocol::memcache::reply::is_error;
+use dynomite_replication::Conversation;
 use dynomite_ring::NodeState;
 use dynomite_state::Replicates;
 use dynomite_state::identity::address_of;
 
 use crate::environment::ModeEnvironment;
 
-/// This item exists after the node has left a log that other members may still have.
-pub const LEFT: &str = "dyn_o_mite:log:left";
+/// The note of a plain cluster that has had a log before. It is only deleted.
+const LEFT: &str = "dyn_o_mite:log:left";
 /// This item exists from a change to the log until this node has compared its items.
 pub const UNCOMPARED: &str = "dyn_o_mite:log:uncompared";
 const POLL: Duration = Duration::from_millis(10);
@@ -43,7 +45,7 @@ pub fn has(cluster: &dyn ModeEnvironment, name: &str) -> io::Result<bool> {
     Ok(ask(cluster, format!("me {name}\r\n"), Expect::Meta)?.starts_with(b"ME"))
 }
 
-pub fn note(cluster: &dyn ModeEnvironment, name: &str) -> io::Result<()> {
+fn note(cluster: &dyn ModeEnvironment, name: &str) -> io::Result<()> {
     store(cluster, format!("ms {name} 0\r\n\r\n"))
 }
 
@@ -53,6 +55,15 @@ pub fn delete(cluster: &dyn ModeEnvironment, name: &str) -> io::Result<()> {
 
 pub fn remove_traces(cluster: &dyn ModeEnvironment) -> io::Result<()> {
     [POSITIONS, UNCOMPARED].into_iter().try_for_each(|name| delete(cluster, name))
+}
+
+/// Deletes every item that the log keeps for itself.
+pub fn delete_own_items(memcached: &mut Conversation) -> io::Result<()> {
+    let requests = [POSITIONS, UNCOMPARED, LEFT].map(|name| Vec::from(format!("md {name}\r\n")));
+    match memcached.ask_memcached(&requests, Expect::Meta)?.iter().find(|reply| is_error(reply)) {
+        Some(reply) => Err(io::Error::other(format!("memcached replies {}", reply.trim_ascii_end().escape_ascii()))),
+        None => Ok(()),
+    }
 }
 
 /// Prepares the datastore for a new log. `marker` is `None` if the log must rebuild it.

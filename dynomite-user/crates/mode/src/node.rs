@@ -124,7 +124,7 @@ impl NodeOfLog {
             let name = || {
                 lock(&self.view.nodes).get(&peer).map_or_else(|| "a node".to_owned(), |node| shown(&address_of(node)))
             };
-            mode.object(|| format!("{} has left the log", name()), self.cluster.now());
+            mode.object(|| format!("{} has given up its provisional log", name()), self.cluster.now());
         }
         (mode.phase() == Phase::Ending).then(|| mode.idle_workers() == self.cluster.workers())
     }

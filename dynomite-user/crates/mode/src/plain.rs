@@ -1,4 +1,4 @@
-//! Hands the node over to plain replication, from the start or at the end of the log.
+//! Hands the node over to plain replication, from the start or at the end of a provisional log.
 
 use std::io;
 use std::sync::Arc;
@@ -30,10 +30,7 @@ impl ToPlain {
     /// Makes handshakes say that this node is plain.
     pub fn announce(&self) {
         let replicates = if self.may_return { Replicates::PlainForNow } else { Replicates::Plain };
-        // A log that began by a change had all members in it, also if they have not all shown that yet.
-        let (verifier, has_entered) = (self.cluster.verifier(), self.cluster.shared().mode.generation().is_some());
-        let is_clusters = !self.may_return || has_entered || verifier.basis() == Some(Basis::Cluster);
-        verifier.announce(replicates, if is_clusters { Basis::Cluster } else { Basis::Own });
+        self.cluster.verifier().announce(replicates, Basis::Own);
     }
 
     /// Keeps hints for the keys that a replica may lack. `None` stands for any key.
@@ -85,7 +82,7 @@ impl ToPlain {
         self.announce();
         let why = mode.objection().unwrap_or_default();
         match had_log {
-            true => tracing::warn!("the cluster has left the log and uses plain replication, because {why}"),
+            true => tracing::warn!("this node gives up its provisional log and uses plain replication, because {why}"),
             false => tracing::info!("this node uses plain replication, because {why}"),
         }
         if let Some(ended) = ended.filter(|ended| ended.is_cut_off && cluster.has_memcached())
@@ -103,15 +100,6 @@ impl ToPlain {
             && let Err(error) = restarts::take_over_from_log(cluster)
         {
             tracing::debug!("the healer checks the datastore as after a start: {error}");
-        }
-        // A node with `replication: plain` ends its log at its start, when it cannot know who will notice that.
-        let reached = 1 + cluster.topology().nodes().skip(1).filter(|(_, node)| cluster.peer(node).has_links).count();
-        if had_log
-            && (!self.may_return || 2 * reached <= cluster.topology().nodes().count())
-            && cluster.verifier().basis() == Some(Basis::Cluster)
-            && let Err(error) = datastore::note_left(cluster)
-        {
-            tracing::debug!("the datastore does not note the end of the log: {error}");
         }
         // The libraries are replaced before a client can load newer ones.
         let is_clean = had_log && self.remove_traces().is_ok();
@@ -154,6 +142,15 @@ impl ToPlain {
         }
         let fields = ask(&[b"HKEYS", keys[0].as_bytes()])?;
         let further = Value::of(&fields).texts().into_iter().filter_map(|field| self.settings.own_key_of(field));
-        datastore.ask(&["DEL".to_owned()].into_iter().chain(keys).chain(further).collect::<Vec<_>>()).map(drop)
+        datastore
+            .ask(
+                &["DEL".to_owned()]
+                    .into_iter()
+                    .chain(keys)
+                    .chain([datastore::notes_key(&self.settings)])
+                    .chain(further)
+                    .collect::<Vec<_>>(),
+            )
+            .map(drop)
     }
 }

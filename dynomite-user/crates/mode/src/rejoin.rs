@@ -1,4 +1,4 @@
-//! Takes a node that is plain by its own choice back to the choice, when it meets the log of its cluster.
+//! Ends the service of a plain node when it meets the log of its cluster.
 
 use std::time::Duration;
 
@@ -17,30 +17,23 @@ const QUIET_TIMEOUT: Duration = Duration::from_secs(1);
 /// Follows the members of a plain node. Returns true if the node must choose again. `was_empty`: its datastore had no keys when it
 /// chose plain replication.
 pub fn must_choose_again(cluster: &dyn ModeEnvironment, was_empty: bool) -> bool {
-    let (verifier, has_one_rack) = (cluster.verifier(), cluster.topology().has_one_copy());
-    if verifier.basis() != Some(Basis::Own) || !Rule::ClustersLog.holds() {
-        return false;
-    }
-    let has_met_log = verifier.take_met_log();
-    if has_one_rack {
-        // A rack with other keys may be the rest of a cluster, whose removed nodes call it.
-        return has_met_log
-            && (was_empty
-                || datastore::content(cluster).is_ok_and(|found| !matches!(found, Content::Keys | Content::Left)));
-    }
     ask_again(cluster, |_, replicates, _| replicates == Replicates::Log);
-    let members = Members::of(cluster);
-    if members.order.is_some() || members.are_all_plain() {
-        verifier.raise_basis(Replicates::PlainForNow, Basis::Cluster);
-        return false;
-    }
-    members.has_clusters_log && !members.are_most_lone(true)
+    let has_met_log = cluster.verifier().take_met_log() && Rule::ClustersLog.holds();
+    // A rack with other keys may be the rest of a cluster, whose removed nodes call it.
+    let lacks_racks = has_met_log
+        && cluster.topology().has_one_copy()
+        && (was_empty || datastore::content(cluster).is_ok_and(|found| found != Content::Keys));
+    lacks_racks || Members::of(cluster).require_log(&Replicates::PlainForNow)
+}
+
+/// Returns true if a node whose configuration rules out the log must stop, because its cluster has the log.
+pub fn must_have_log(cluster: &dyn ModeEnvironment) -> bool {
+    Members::of(cluster).require_log(&Replicates::Plain)
 }
 
 /// Returns true if the node has other members, and they rule out the log or are all plain.
 pub fn has_plain_cluster(cluster: &dyn ModeEnvironment) -> bool {
-    let members = Members::of(cluster);
-    !cluster.topology().is_alone() && (members.order.is_some() || members.are_all_plain())
+    !cluster.topology().is_alone() && Members::of(cluster).are_plain_cluster()
 }
 
 /// Ends plain replication at this node alone. Its keys stay, and count as foreign until they are merged or given up.

@@ -10,7 +10,7 @@ pub enum Configured {
     Auto,
     Log,
     Plain,
-    /// The datastore or another option rules out the log, so the node does not even end one.
+    /// The datastore or another option rules out the log, so the node does not even end a provisional one.
     Never,
 }
 
@@ -23,7 +23,7 @@ pub struct Start {
     /// The members file was read, and has all members that gossip had named.
     pub has_saved_members: bool,
     pub has_log_files: bool,
-    /// The files have `Note::ClustersLog`.
+    /// The files have `Note::ClustersLog`. With `Configured::Plain` such a node must not start.
     pub had_clusters_log: bool,
 }
 
@@ -31,7 +31,7 @@ impl Start {
     /// Makes the mode `Phase::Undecided`, unless the configuration or the ring at the start rule out the log.
     pub fn begin(self, mode: &Mode, verifier: &Verifier, topology: &Topology, now: Moment) {
         if self.may_have_log(topology) {
-            mode.begin_to_choose(self.configured == Configured::Log, now);
+            mode.begin_to_choose(self.configured == Configured::Log || self.had_clusters_log, now);
             verifier.announce(Replicates::Undecided, if self.had_clusters_log { Basis::Cluster } else { Basis::Guess });
             if self.configured == Configured::Plain {
                 mode.object(|| "this node has replication: plain".to_owned(), now);
@@ -49,14 +49,11 @@ impl Start {
     fn may_have_log(self, topology: &Topology) -> bool {
         match self.configured {
             Configured::Never => false,
-            // The writer delivers the last entries.
+            // The writer delivers the last entries of a provisional log.
             Configured::Plain => self.has_log_files,
             Configured::Log => true,
-            Configured::Auto => {
-                // Its seeds may know further racks.
-                let may_learn = self.may_lack_members() || self.gossips && !topology.is_alone();
-                !topology.has_one_copy() || may_learn || self.has_log_files
-            }
+            // The only rack may have the log, too, and seeds may know further racks.
+            Configured::Auto => !topology.is_alone() || self.may_lack_members() || self.has_log_files,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Watches a plain node for the moment at which its cluster can change to the log, and prepares its datastore for that.
 //! `replication::log_switch` has the steps between the nodes.
 //!
-//! 1. All nodes must have been up and NORMAL for two seconds, or longer after a log that has ended soon.
+//! 1. All nodes must have been up and NORMAL for two seconds, or longer after a change that has failed.
 //! 2. The nodes of the first rack compare the replicas, and repair the keys in which most agree.
 //! 3. The cluster waits briefly for a moment without hints, and otherwise takes a limited number into the log.
 //! 4. The first node pauses all writes, and checks with `DYNO_LOG` that every member is ready and has the same ring.
@@ -44,7 +44,7 @@ const RETRY_MAX: Duration = Duration::from_secs(16);
 /// The datastore's permissions and the log's directory are tried so often when the change is near, and more rarely otherwise.
 const TRIAL_PERIOD: Duration = Duration::from_secs(1);
 const REFUSAL_PERIOD: Duration = Duration::from_secs(10);
-/// Clients are held for at most this time until the new log has a leader. Without one the cluster leaves the log again.
+/// Clients are held for at most this time until the new log has a leader. Without one the nodes give it up.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The step that ends a node's time with plain replication.
@@ -282,8 +282,8 @@ pub fn has_only_copy(cluster: &dyn ModeEnvironment) -> bool {
     enters_with_data(cluster) && cluster.shared().mode.tolerance() == Tolerance::Any
 }
 
-/// Returns when requests need not wait for the new writer. A new log elects its first leader only with all replicas, so the log
-/// ends again if a member has failed during the change.
+/// Returns when requests need not wait for the new writer. A new log elects its first leader only with all replicas, so the
+/// provisional log ends if a member has failed during the change.
 pub fn await_leader(cluster: &dyn ModeEnvironment, view: &LogView) {
     let started = cluster.now();
     let is_ready = |status: &dynomite_log::Status| status.obstacle.is_none() && status.leader.is_some();

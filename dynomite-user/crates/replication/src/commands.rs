@@ -33,7 +33,14 @@ impl MemberJobs {
     /// Begins to join, and returns the id of the job at once. The error gives the reason if that is impossible.
     pub fn start(self: Arc<Self>) -> Result<u64, String> {
         if self.cluster.shared().mode.has_log() {
-            return self.spawn_fill("join", |jobs| {
+            // A node that has left the only rack stays outside, also after a restart.
+            let is_outside = self.cluster.can_transfer(&self.cluster.topology())
+                && self.cluster.shared().node.state() == NodeState::Left;
+            return self.spawn_fill("join", move |jobs| {
+                if is_outside {
+                    jobs.forget_join();
+                    return jobs.cluster.shared().node.change_state(NodeState::Left, NodeState::Normal);
+                }
                 rebuild::by_log(&*jobs.cluster).inspect_err(|why| tracing::warn!("the join has failed: {why}")).is_ok()
             });
         }
@@ -144,13 +151,11 @@ impl MemberJobs {
             return Err("the other nodes only learn of it with enable_gossip: true".to_owned());
         }
         let topology = self.cluster.topology();
-        if self.cluster.shared().mode.is_log_required() && topology.has_one_copy() && !is_forced {
-            return Err("with replication: log no other node can take the keys of this last replica".to_owned());
+        let (has_log, can_transfer) = (self.cluster.shared().mode.has_log(), self.cluster.can_transfer(&topology));
+        if !is_forced && topology.is_alone() && (has_log || can_transfer) {
+            return Err("this is the last node: no other one can take its keys".to_owned());
         }
-        if !is_forced && self.cluster.can_transfer(&topology) {
-            if topology.is_alone() {
-                return Err("this is the last node: no other one can take its keys".to_owned());
-            }
+        if !is_forced && !has_log && can_transfer {
             self.may_move()?;
             let leave = |jobs: &MemberJobs| {
                 jobs.cluster.shared().node.change_state(NodeState::Normal, NodeState::Leaving)
@@ -165,8 +170,8 @@ impl MemberJobs {
             topology.has_one_copy() || peer.is_some_and(|peer| peer.is_up() && peer.state().is_complete())
         };
         let mut neighbours = topology.nodes().skip(1).map(|(_, node)| node).filter(is_neighbour);
-        // Where another rack has the keys, the neighbours copy them from there.
-        let is_safe = is_forced || self.cluster.can_fetch(&topology);
+        // Where another rack has the keys, the neighbours copy them from there. In the only rack the log hands them over.
+        let is_safe = is_forced || self.cluster.can_fetch(&topology) || has_log && topology.has_one_copy();
         if let Some(node) = neighbours.find(is_read).filter(|_| !is_safe) {
             let why = if topology.has_one_copy() { ONE_RACK } else { "copying needs Redis or the log, and no C node" };
             return Err(format!(
@@ -219,7 +224,8 @@ impl MemberJobs {
     fn may_move(&self) -> Result<(), String> {
         let topology = self.cluster.topology();
         let has_replicas = !topology.has_one_copy();
-        if !has_replicas && !self.cluster.can_transfer(&topology) {
+        let moves_by_log = self.cluster.shared().mode.has_log() && !self.cluster.member_settings().lacks_gossip;
+        if !has_replicas && !moves_by_log && !self.cluster.can_transfer(&topology) {
             return Err(ONE_RACK.to_owned());
         }
         if has_replicas && !self.cluster.can_fetch(&topology) {

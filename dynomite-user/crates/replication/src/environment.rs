@@ -40,7 +40,7 @@ pub trait Environment: Sync {
     /// Connects to the peer ports of these nodes, to all at the same time.
     fn nodes(&self, nodes: &[(PeerId, &Node)]) -> Vec<io::Result<Conversation>>;
     /// While the node has the log, only its writer may change the datastore. This lets it copy keys from `source`, or to
-    /// all replicas if that is this node. Returns false if a member has left the log, so that the copy might never be made.
+    /// all replicas if that is this node. Returns false if a member does not have the log, so that the copy might never be made.
     fn copy_by_log(&self, _source: &Node, _keys: &[&Key]) -> bool {
         false
     }

@@ -1,8 +1,8 @@
 //! Changes a cluster from plain replication to the log. One node drives that; `state::log_switch` has the part of each member.
 //!
 //! All members pause their writes until none is in progress. The datastores then have the same writes, apart from a few
-//! hinted keys, and each counts as the start of the log. A member that misses the last step stays plain, which makes the others leave the log
-//! again. So a failure at any step loses nothing that plain replication would have kept.
+//! hinted keys, and each counts as the start of the log. A member that misses the last step stays plain, which makes the others give up
+//! their provisional log. So a failure at any step loses nothing that plain replication would have kept.
 
 use dynomite_ring::fingerprint;
 use dynomite_state::{LogCall, PauseCall, PauseStep, Rule};

@@ -33,7 +33,7 @@ pub struct Fence {
 pub struct FenceState {
     /// The start of this node, until it has learned the members: see `cluster::gossip::discovery`.
     pub unknown_since: Option<Moment>,
-    /// Since when the node chooses how it replicates, or enters or leaves the log: see `mode`.
+    /// Since when the node chooses how it replicates, enters the log or gives up a provisional one: see `mode`.
     pub mode_since: Option<Moment>,
     /// Since when the node gives its cluster the keys that it has written alone. The cluster lacks them until then.
     pub merging_since: Option<Moment>,
@@ -43,6 +43,8 @@ pub struct FenceState {
     pub is_excluded: bool,
     /// An operator has removed this node: see `identity::removals`.
     pub is_removed: bool,
+    /// This node has a log, and most members serve clients with plain replication.
+    pub is_outvoted: bool,
     pub transfer: Option<Transfer>,
     /// The id of the transfer that this node drives.
     pub driven: Option<u64>,
@@ -58,6 +60,9 @@ impl FenceState {
         }
         if self.is_excluded {
             return Some((Moment(0), EXCLUDED));
+        }
+        if self.is_outvoted {
+            return Some((Moment(0), "this node has a log, but most members use plain replication"));
         }
         if let Some(since) = self.unknown_since {
             return Some((since + WAIT_MAX, RING_UNKNOWN));
@@ -133,6 +138,7 @@ impl Fence {
             || state.is_outside
             || state.is_excluded
             || state.is_removed
+            || state.is_outvoted
             || state.is_switching();
         self.is_on.store(is_on, Ordering::Release);
         drop(state);

@@ -22,7 +22,7 @@ mod removals;
 mod tests;
 mod verdict;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -76,8 +76,6 @@ struct VerifierState {
     tenure: Tenure,
     /// The orders of `admin resolve` that this node announces.
     resolutions: usize,
-    /// The addresses of the nodes that were plain by their own choice in their last handshake, as caller or as callee.
-    lone: BTreeSet<String>,
     /// A node of another rack has shown the log of the whole cluster.
     has_met_log: bool,
     /// By address: the members with which the last handshake for requests has succeeded.
@@ -184,18 +182,10 @@ impl Verifier {
         self.state().log_version = version;
     }
 
-    /// Returns false if a member uses a newer version of the log than this release reads. The opposite case is for that member
-    /// to notice, because its last handshake may be that of a process from before its upgrade.
-    pub fn reads_log_of(&self, address: &str) -> bool {
-        let state = self.state();
-        state.verified.get(address).is_none_or(|peer| peer.log_version <= state.profile.log_version_max)
-    }
-
     /// The cluster begins to change to the log, so it is unknown how each member replicates until its next handshake.
     pub fn set_all_undecided(&self) {
         let mut state = self.state();
-        (state.replicates, state.basis) = (Replicates::Undecided, Some(Basis::Cluster));
-        state.lone.clear();
+        (state.replicates, state.basis) = (Replicates::Undecided, Some(Basis::Guess));
         state.verified.values_mut().for_each(|peer| peer.replicates = Replicates::Undecided);
     }
 
@@ -262,6 +252,13 @@ impl Verifier {
         let mut state = self.state();
         state.verified.remove(address);
         state.refusals.remove(LinkDirection::Outgoing, address);
+    }
+
+    /// This node keeps the log, and the C node at this address misses its writes.
+    pub fn refuse_c_node(&self, address: &str, now: Moment) {
+        let mut state = self.state();
+        state.verified.remove(address);
+        state.refusals.add(LinkRefusal::of_c_node(address, now));
     }
 
     /// Returns a number that changes when lost links are to be dialled at once.

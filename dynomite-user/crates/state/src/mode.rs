@@ -6,7 +6,8 @@
 //!            └────────────────────> Plain
 //! ```
 //!
-//! A node that has become plain alone is `Undecided` again when it meets the log of its cluster.
+//! Only a provisional log ends: one that not all members have had together yet. A plain node is `Undecided` again when it meets
+//! the log of its cluster.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
@@ -22,7 +23,7 @@ pub enum Phase {
     Plain,
     Undecided,
     Log,
-    /// The log takes no new requests, and delivers its last entries.
+    /// A provisional log takes no new requests, and delivers its last entries.
     Ending,
     /// No plain write is in progress in the cluster, and the log is about to begin.
     Entering,
@@ -44,13 +45,14 @@ pub struct Mode {
     switch_pause: AtomicU64,
     /// The further databases have keys of another program, so only the first one is served.
     spares_databases: AtomicBool,
+    /// The log is the cluster's, so no objection counts.
+    keeps_log: AtomicBool,
     choice: Mutex<Choice>,
     entered: Condvar,
 }
 
 #[derive(Default)]
 struct Choice {
-    is_log_required: bool,
     /// The first reason against the log. While the node is plain, it is the present one.
     objection: Option<String>,
     trouble: Option<String>,
@@ -95,8 +97,9 @@ pub struct Handover {
 
 impl Mode {
     pub(crate) fn new(fence: Arc<Fence>) -> Mode {
-        let (phase, logs, idle_workers, switch_pause, spares_databases, choice, entered) = Default::default();
-        Mode { fence, phase, logs, idle_workers, switch_pause, spares_databases, choice, entered }
+        let (phase, logs, idle_workers, switch_pause, spares_databases, keeps_log, choice, entered) =
+            Default::default();
+        Mode { fence, phase, logs, idle_workers, switch_pause, spares_databases, keeps_log, choice, entered }
     }
 
     #[inline]
@@ -122,8 +125,18 @@ impl Mode {
         self.logs.load(Ordering::Acquire)
     }
 
-    pub fn is_log_required(&self) -> bool {
-        lock(&self.choice).is_log_required
+    /// Returns true if the node has the log of its cluster or waits for it, or if its configuration requires the log.
+    #[inline]
+    pub fn keeps_log(&self) -> bool {
+        self.keeps_log.load(Ordering::Acquire)
+    }
+
+    /// Returns the new value of `keeps_log`. It stays false after an objection, because plain writes may be waiting then.
+    pub fn set_keeps_log(&self, keeps_log: bool) -> bool {
+        let choice = lock(&self.choice);
+        let keeps_log = keeps_log && choice.objection.is_none();
+        self.keeps_log.store(keeps_log, Ordering::Release);
+        keeps_log
     }
 
     pub fn set_tolerance(&self, tolerance: Tolerance) {
@@ -217,8 +230,8 @@ impl Mode {
     }
 
     /// Call it before the workers start.
-    pub fn begin_to_choose(&self, is_log_required: bool, now: Moment) {
-        lock(&self.choice).is_log_required = is_log_required;
+    pub fn begin_to_choose(&self, keeps_log: bool, now: Moment) {
+        self.set_keeps_log(keeps_log);
         self.close_fence(Phase::Undecided, now);
     }
 
@@ -232,10 +245,10 @@ impl Mode {
         }
     }
 
-    /// The cluster cannot have the log. A log that runs begins to end, unless the configuration requires it.
+    /// The cluster cannot have the log. A provisional log begins to end.
     pub fn object(&self, why: impl FnOnce() -> String, now: Moment) {
         let mut choice = lock(&self.choice);
-        if choice.is_log_required || choice.objection.is_some() || self.phase() == Phase::Plain {
+        if self.keeps_log() || choice.objection.is_some() || self.phase() == Phase::Plain {
             return;
         }
         choice.objection = Some(why());
@@ -340,9 +353,9 @@ impl Mode {
 mod tests {
     use super::*;
 
-    fn undecided(is_log_required: bool) -> Mode {
+    fn undecided(keeps_log: bool) -> Mode {
         let mode = Mode::new(Arc::default());
-        mode.begin_to_choose(is_log_required, Moment(1));
+        mode.begin_to_choose(keeps_log, Moment(1));
         assert!(mode.fence.is_on() && mode.is_changing() && !mode.has_log());
         mode
     }
@@ -366,6 +379,17 @@ mod tests {
             assert_eq!(mode.phase(), Phase::Undecided);
             mode.choose_log(Moment(3));
             assert_eq!(mode.phase(), phase);
+        }
+    }
+
+    #[test]
+    fn a_log_is_kept_only_if_no_objection_has_come_before() {
+        for (is_kept_first, phase) in [(true, Phase::Log), (false, Phase::Ending)] {
+            let mode = undecided(false);
+            mode.choose_log(Moment(2));
+            mode.set_keeps_log(is_kept_first);
+            mode.object(String::new, Moment(3));
+            assert_eq!((mode.set_keeps_log(true), mode.phase()), (is_kept_first, phase));
         }
     }
 

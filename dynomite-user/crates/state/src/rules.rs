@@ -1,4 +1,4 @@
-//! The rules for entering and leaving the log that the simulation can leave out, one at a time. Its checks must notice each absence.
+//! The rules for choosing and entering the log that the simulation can leave out, one at a time. Its checks must notice each absence.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
@@ -6,9 +6,9 @@ pub enum Rule {
     Quiet,
     /// The replicas are compared after the change to the log.
     Comparison,
-    /// The writes that the log has not delivered at its end become hints.
+    /// The writes that a provisional log has not delivered at its end become hints.
     Remainder,
-    /// A log that all members have had does not yield to a node that is plain by its own choice.
+    /// A log that all members have had never ends.
     ClustersLog,
     /// The first log leaves further databases alone if they have keys.
     ForeignDatabases,

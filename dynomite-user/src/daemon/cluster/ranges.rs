@@ -30,10 +30,9 @@ impl Cluster {
         }
     }
 
-    /// Returns true if the log serves the next ring, too, and has got it. Otherwise the log has ended when this returns.
+    /// Returns true if the node has the log, and that has got the next ring. A provisional log may end meanwhile.
     pub(super) async fn keeps_log(&self, next: &Arc<Topology>) -> bool {
         let mode = &self.control.replication.mode;
-        dynomite_mode::on_next_ring(self, next);
         // The datastore must not be read for new tokens before the writer has their keys.
         if let Some(log) = self.log.as_ref().filter(|_| mode.phase() == Phase::Log) {
             let (done, mut is_done) = tokio::sync::oneshot::channel();

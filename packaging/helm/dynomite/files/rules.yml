@@ -119,13 +119,6 @@ groups:
     annotations:
       summary: "Writes to the keys of {{ $labels.instance }} are lost"
       runbook_url: docs/monitoring.md#dynomitewriteslost
-  - alert: DynomiteLogLeft
-    expr: dynomite_log_enabled == 0 and max_over_time(dynomite_log_enabled[1h]) == 1
-    for: 1m
-    labels: {severity: warning}
-    annotations:
-      summary: "{{ $labels.instance }} has changed to plain replication"
-      runbook_url: docs/monitoring.md#dynomitelogleft
   - alert: DynomiteCheckFails
     expr: max by (node) (dynomite_check_findings{level="problem"}) > 0
     for: 5m

@@ -1,4 +1,4 @@
-//! A cluster changes to the log, leaves it, or cannot have it.
+//! A cluster changes to the log, keeps it, is detached, or cannot have it.
 
 use dynomite_tests::site::run;
 use dynomite_tests::{Cluster, Shape, until};
@@ -31,10 +31,18 @@ fn fill_plain_replicas(cluster: &Cluster) {
 }
 
 #[test]
-fn a_cluster_leaves_the_log_and_returns_under_load_and_its_older_items_become_equal() {
+fn a_detached_cluster_is_plain_and_returns_to_the_log_under_load_and_its_older_items_become_equal() {
     let Some(mut cluster) = three_racks(1, "dc_quorum") else { return };
     fill(&mut cluster.client(0), KEYS, "first");
-    restart_with_mode(&mut cluster, 2, "plain");
+    until_equal(&cluster, KEYS);
+    cluster.members.iter_mut().for_each(|member| assert_eq!(member.node.stop(), Some(0)));
+    for (member, mut datastore) in cluster.members.iter().zip(cluster.datastores()) {
+        run(&member.node.write_configuration(), "detach", 0);
+        assert!(datastore.memcache("stats").contains(&format!("curr_items {KEYS}\r")));
+    }
+    cluster.members[2].node.settings.lines.push("replication: plain".into());
+    cluster.members.iter_mut().for_each(|member| member.node.launch());
+    cluster.until_connected();
     until_plain(&cluster);
     let (mut client, mut datastores) = (cluster.client(1), cluster.datastores());
     assert_eq!(count_with(&mut client, KEYS, "first"), KEYS);
@@ -86,8 +94,9 @@ fn an_unsuited_memcached_keeps_the_cluster_plain_and_is_warmed_after_its_replace
 
 #[test]
 fn one_replica_that_has_missed_the_deletion_of_most_items_does_not_bring_them_back() {
-    let Some(mut cluster) = three_racks(1, "dc_quorum") else { return };
-    restart_with_mode(&mut cluster, 2, "plain");
+    let shape = at_level(Shape::memcached_log(1, 3, 1).line("replication: plain"), "dc_quorum");
+    let Some(mut cluster) = Cluster::start(shape) else { return };
+    (0..2).for_each(|at| restart_with_mode(&mut cluster, at, "auto"));
     until_plain(&cluster);
     let mut datastores = cluster.datastores();
     for (datastore, count) in datastores.iter_mut().zip([KEYS, 10, 10]) {
@@ -96,4 +105,24 @@ fn one_replica_that_has_missed_the_deletion_of_most_items_does_not_bring_them_ba
     restart_with_mode(&mut cluster, 2, "auto");
     until("all nodes have compared", || cluster.members.iter().all(|one| one.node.log().contains("has compared")));
     until("the majority has won", || datastores.iter_mut().all(|datastore| count_with(datastore, KEYS, "v") == 10));
+}
+
+#[test]
+fn a_node_with_plain_replication_is_refused_and_catches_up_afterwards() {
+    let Some(mut cluster) = three_racks(1, "dc_quorum") else { return };
+    for member in &cluster.members {
+        until("all members have met", || member.node.get("/v1/identity").contains("\"basis\":\"cluster\""));
+    }
+    let node = &mut cluster.members[2].node;
+    assert_eq!(node.stop(), Some(0));
+    node.settings.lines.push("replication: plain".into());
+    node.launch();
+    assert_eq!(node.ended(), Some(1));
+    assert!(node.log().contains("never leaves it"), "{}", node.log());
+    node.settings.lines.pop();
+    fill(&mut cluster.client(0), KEYS, "v");
+    cluster.members[2].node.restart();
+    cluster.until_led();
+    until_equal(&cluster, KEYS);
+    assert!(cluster.members[..2].iter().all(|member| !member.node.log().contains("plain replication")));
 }

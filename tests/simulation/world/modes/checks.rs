@@ -1,6 +1,6 @@
 //! The checks of a run that changes the mode.
 //!
-//! - The cluster leaves the log only after an operator's order, or if a fault has disturbed the change to it.
+//! - A cluster never leaves its log, and gives up a new one only if a fault has disturbed the change to it.
 //! - All nodes reach the mode that their configurations ask for within `SETTLE_MAX`.
 //! - A request fails, or at a quorum level finds fewer increments than were acknowledged, only near a fault or a restart.
 //! - After each episode the replicas are equal, and have each acknowledged write once. `may_lose` has the exceptions.
@@ -15,6 +15,7 @@ use dynomite_tests::resp::Value;
 
 use super::OTHER_KEY;
 use super::clients::Key;
+use super::processes::Setup;
 use crate::faults::Fault;
 use crate::world::World;
 
@@ -43,9 +44,9 @@ impl World {
         modes.counts.entered += u64::from(before == Some(Phase::Entering) && phase == Phase::Log);
         modes.counts.left += u64::from(phase == Phase::Ending);
         modes.has_plain_keys &= phase != Phase::Entering;
-        if modes.must_keep_log && modes.hosts[number].trouble.is_none() && matches!(phase, Phase::Ending | Phase::Plain)
-        {
-            return Err(format!("the log is left without an order, by node {number}: {why}"));
+        let is_fit = modes.hosts[number].trouble.is_none() && modes.hosts[number].setup == Setup::Auto;
+        if modes.must_keep_log && is_fit && matches!(phase, Phase::Ending | Phase::Plain) {
+            return Err(format!("the cluster's log is left, by node {number}: {why}"));
         }
         let is_calm = modes.faults.is_empty() && !modes.hosts.iter().any(|host| host.is_stopping);
         if before == Some(Phase::Entering) && phase == Phase::Ending && is_calm && modes.disturbed_at + STEADY < now {

@@ -16,7 +16,7 @@ use crate::writer::{Command, Reply};
 
 const FOREIGN_KEY: &[u8] = b"foreign";
 /// A node that is no longer cut off notices its trouble within this time.
-const NOTICE_MAX: Duration = Duration::from_secs(5);
+pub const NOTICE_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {

@@ -101,6 +101,14 @@ impl<H: Host> Worker<H> {
                 DecodedReply::Reply { value: sent, reply, .. } if !link.is_understood(&sent, reply) => {
                     sound = Err(OTHER_PROTOCOL);
                 }
+                // A C node gets no write of the log, so it must not be read.
+                DecodedReply::Reply { value: sent, is_ours: false, .. }
+                    if self.control.replication.mode.keeps_log() =>
+                {
+                    self.control.members.verifier.refuse_c_node(&link.peer_status.id(), now);
+                    passed_over.push_back(sent);
+                    sound = Err("it runs C Dynomite, and the cluster has the log");
+                }
                 DecodedReply::Reply { consumed, value: sent, reply, is_ours } => {
                     done += consumed;
                     link.count_answered(sent, Some(reply), now, &self.stats);

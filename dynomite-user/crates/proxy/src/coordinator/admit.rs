@@ -109,7 +109,7 @@ impl Coordinator {
         }
         if has_log {
             if requester == Requester::Delegated && logged::changes_data(request) {
-                // Unless the log is required it ends now, and the request waits for that.
+                // A provisional log ends now, and the request waits for that.
                 return Some(match self.on_plain_write(now) {
                     true => self.refuse(client, request, logged::NOT_FROM_PEERS, effects),
                     false => self.on_fence(client, request, now, effects).unwrap_or(Admission::RetryLater),

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dynomite_ring::{Node, NodeState, PeerId, Place};
+use dynomite_cluster::OperatorDecision;
+use dynomite_ring::{Node, NodeState, PeerId, Place, Token};
 
 use crate::environment::ClusterEnvironment;
 use crate::healing::pass::other_racks;
@@ -13,6 +14,8 @@ use crate::runner::PERIOD;
 
 /// The node passes its calls to other replicas for at most so long, and then tries again.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node of the only rack waits so long before it moves again.
+const RETRY_PERIOD: Duration = Duration::from_secs(10);
 const DRAIN_POLL: Duration = Duration::from_millis(10);
 
 /// Leaves now, or as soon as possible. Another state that is set meanwhile ends the attempt.
@@ -43,9 +46,11 @@ pub(super) fn begin(cluster: Arc<dyn ClusterEnvironment>) -> Result<(), String> 
 
 fn finish(cluster: &dyn ClusterEnvironment) {
     let shared = cluster.shared();
-    while shared.node.state() == NodeState::Leaving
-        && (obstacle(cluster).is_some() || has_last_copy(cluster) || !drain(cluster))
-    {
+    let has_handed_over = || match shared.mode.has_log() && cluster.topology().has_one_copy() {
+        true => empty_range(cluster),
+        false => !has_last_copy(cluster) && drain(cluster),
+    };
+    while shared.node.state() == NodeState::Leaving && (obstacle(cluster).is_some() || !has_handed_over()) {
         cluster.sleep(PERIOD);
     }
     if !shared.node.change_state(NodeState::Leaving, NodeState::Left) && shared.node.state() != NodeState::Left {
@@ -73,6 +78,52 @@ fn has_last_copy(cluster: &dyn ClusterEnvironment) -> bool {
     cluster.member_settings().has_redis
         && cluster.can_fetch(&cluster.topology())
         && HealingSession::open(cluster).and_then(|mut session| session.has_complete_rack()) != Ok(true)
+}
+
+/// Gives the keys of a node of the only rack to the others. Returns true when the log has done that.
+///
+/// The log copies only from members, and a member owns at least one token. So the node moves to the token behind that of another
+/// node, and leaves when it has no key. If a key has that very token, the node tries the place behind the next node.
+fn empty_range(cluster: &dyn ClusterEnvironment) -> bool {
+    let (topology, mode) = (cluster.topology(), &cluster.shared().mode);
+    let (own, others) = (topology.own(), || topology.nodes().skip(1).map(|(_, node)| node));
+    let has_state = |node: &Node, state| cluster.status(node).is_some_and(|peer| peer.state() == state);
+    // Two nodes would choose the same token.
+    if others().any(|node| has_state(node, NodeState::Leaving) && (&node.host, node.port) < (&own.host, own.port)) {
+        return false;
+    }
+    let staying = others().filter(|node| has_state(node, NodeState::Normal));
+    let behind = staying.flat_map(|node| &node.tokens).map(|token| Token(token.0.wrapping_add(1)));
+    let mut places: Vec<Token> = behind.filter(|token| others().all(|node| !node.tokens.contains(token))).collect();
+    places.sort_unstable();
+    let present = places.iter().position(|token| own.tokens == [*token]);
+    if present.is_some() {
+        // The writer shows its shards periodically.
+        cluster.sleep(PERIOD);
+        let Some(is_empty) = is_empty(cluster).filter(|_| !mode.handover().holds_shards) else { return false };
+        if is_empty {
+            return true;
+        }
+        tracing::warn!(
+            "this node cannot leave yet, because it still has keys: run `dynomite admin cleanup move` here, or `dynomite \
+             admin move` at another node if a key has this node's last token"
+        );
+        cluster.sleep(RETRY_PERIOD);
+    }
+    let next = places.iter().cycle().nth(present.map_or(0, |at| at + 1));
+    if let Some(token) = next.filter(|token| own.tokens != [**token]) {
+        cluster.decide(OperatorDecision::Move(vec![*token]));
+    }
+    false
+}
+
+/// `None`: the datastore does not answer. A cache may lose the items of one token.
+fn is_empty(cluster: &dyn ClusterEnvironment) -> Option<bool> {
+    if !cluster.member_settings().has_redis {
+        return Some(true);
+    }
+    let mut datastore = cluster.datastore().ok()?;
+    Some(datastore.ask(&["DBSIZE"]).ok()? == "0" && datastore.used_databases().ok()?.len() == 1)
 }
 
 /// Returns why this node is still needed.

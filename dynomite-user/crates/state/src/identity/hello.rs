@@ -54,7 +54,7 @@ pub enum Basis {
     Guess,
     /// It has chosen by its own ring and datastore.
     Own,
-    /// All members have had this mode together, or an order has asked for it.
+    /// All members have had the log together, so it never ends.
     Cluster,
 }
 

@@ -1,7 +1,5 @@
 //! The basis of this node's mode, and what handshakes have shown of the modes of other nodes. `dynomite_mode` has the rules.
 
-use dynomite_ring::NODES_MAX;
-
 use super::hello::{Basis, Hello, Replicates};
 use super::{Verifier, VerifierState};
 
@@ -47,22 +45,11 @@ impl Verifier {
     pub fn is_resolving_at(&self, address: &str) -> bool {
         self.state().verified.get(address).is_some_and(|peer| peer.is_resolving)
     }
-
-    /// Returns true if this node's mode is the cluster's, and another node is plain by its own choice.
-    pub fn outranks_lone_node(&self) -> bool {
-        let state = self.state();
-        state.basis == Some(Basis::Cluster) && !state.lone.is_empty()
-    }
 }
 
 impl VerifierState {
     pub(super) fn record_mode(&mut self, own: &Hello, theirs: &Hello) {
-        let (mode, address) = ((&theirs.replicates, theirs.basis), &theirs.profile.address);
-        self.has_met_log |= mode == (&Replicates::Log, Some(Basis::Cluster)) && !theirs.place.is_in_rack_of(&own.place);
-        if mode != (&Replicates::PlainForNow, Some(Basis::Own)) {
-            self.lone.remove(address);
-        } else if self.lone.len() < NODES_MAX {
-            self.lone.insert(address.clone());
-        }
+        let has_clusters_log = (&theirs.replicates, theirs.basis) == (&Replicates::Log, Some(Basis::Cluster));
+        self.has_met_log |= has_clusters_log && !theirs.place.is_in_rack_of(&own.place);
     }
 }

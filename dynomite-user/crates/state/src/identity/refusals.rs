@@ -63,6 +63,11 @@ impl LinkRefusal {
         let (process, is_older) = (process_of(theirs), theirs.profile.started < own.profile.started);
         LinkRefusal { direction, address: address.to_owned(), mismatch: mismatch.clone(), process, is_older, at }
     }
+
+    pub(super) fn of_c_node(address: &str, at: Moment) -> LinkRefusal {
+        let (direction, mismatch) = (LinkDirection::Outgoing, Mismatch::c_node(&shown(address)));
+        LinkRefusal { direction, address: address.to_owned(), mismatch, process: 0, is_older: false, at }
+    }
 }
 
 impl Refusals {

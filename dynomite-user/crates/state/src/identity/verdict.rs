@@ -60,6 +60,12 @@ impl Mismatch {
         Mismatch { kind: MismatchKind::Replaced, text: format!("{address}{WAS_REPLACED}") }
     }
 
+    /// The kind gives a C node no vote against the nodes with the log.
+    pub(super) fn c_node(address: &str) -> Mismatch {
+        let text = format!("{address} runs C Dynomite, which cannot use the log of this cluster");
+        Mismatch { kind: MismatchKind::Place, text }
+    }
+
     pub(super) fn invalid(sender: &str) -> Mismatch {
         Mismatch { kind: MismatchKind::Cluster, text: format!("{sender} has sent an invalid handshake") }
     }

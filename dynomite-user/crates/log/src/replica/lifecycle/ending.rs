@@ -1,4 +1,4 @@
-//! Ends the log, when the cluster changes to plain replication. The replicas wait until all of them have all entries.
+//! Ends a provisional log, when the cluster turns out to be plain. The replicas wait until all of them have all entries.
 //! The writes that are still undelivered when they stop waiting become hints.
 
 use std::collections::BTreeSet;

@@ -36,7 +36,7 @@ use crate::coordinator::run::{ReplyTo, ReplyTransform, RequestState, Work, reque
 use crate::coordinator::split::fragments::Join;
 use crate::coordinator::split::turns::Turns;
 
-pub(crate) const NOT_FROM_PEERS: &str = "Dynomite: this node has replication: log, and the sender does not";
+pub(crate) const NOT_FROM_PEERS: &str = "Dynomite: this node has the log, and the sender does not";
 
 /// The state of a client that concerns the log.
 #[derive(Default)]
@@ -406,7 +406,7 @@ impl Coordinator {
         Some(submissions).filter(|submissions| !submissions.is_empty())
     }
 
-    /// The log ends, and the fence keeps new requests from it.
+    /// A provisional log ends, and the fence keeps new requests from it.
     #[cold]
     fn leave_log(&mut self, logs: u64) {
         // The writer's table of watched keys ends with it.
@@ -424,11 +424,7 @@ impl Coordinator {
     #[cold]
     pub(crate) fn on_plain_write(&self, now: Moment) -> bool {
         let mode = &self.control.replication.mode;
-        // A node that is plain alone must not end the log. If the whole cluster leaves it, the next handshakes show that.
-        if matches!(mode.phase(), Phase::Log | Phase::Undecided) && self.control.members.verifier.outranks_lone_node() {
-            return true;
-        }
         mode.object(|| "another node has sent a plain write".to_owned(), now);
-        mode.is_log_required()
+        mode.keeps_log()
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! A node in the state JOINING or STANDBY serves nothing. WRITES_ONLY stores the writes, RESUMING executes
 //! them in order, and reads are refused until NORMAL. A stored write is executed even if its client has timed out,
-//! because the other replicas have executed it. Requests are also stored while the node leaves the log.
+//! because the other replicas have executed it. Requests are also stored while a provisional log ends.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
