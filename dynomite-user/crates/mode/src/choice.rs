@@ -119,7 +119,9 @@ impl Chooser<'_> {
             has_files: cluster.has_log_files(),
             content: None,
             waited: Duration::ZERO,
-            has_met_log: rejoins,
+            // In the only rack it is a neighbour that has the log.
+            has_met_log: rejoins
+                && !(cluster.topology().has_one_copy() && Members::of(cluster).require_log(&Replicates::Undecided)),
             rejoins,
             has_begun_alone: None,
         };
@@ -182,8 +184,10 @@ impl Chooser<'_> {
             _ if !cluster.shared().fence.knows_ring() => return Verdict::Wait,
             _ if self.is_log_required() => return Verdict::Log,
             (_, Some(_)) if !has_asked || !is_settled => return Verdict::Wait,
-            (_, Some(why)) if !has_member_with_log => return self.judge_one_rack(found, why),
-            _ => {}
+            // A new node joins the only rack.
+            (_, Some(_)) if has_member_with_log && !found.had_log() && !found.has_met_log => {}
+            (_, Some(why)) => return self.judge_one_rack(found, why),
+            (_, None) => {}
         }
         let is_alone = !self.has_links() && found.waited < cluster.log_settings().alone_time;
         match &found.content {
@@ -219,12 +223,7 @@ impl Chooser<'_> {
             () if found.had_log() && self.start.may_lack_members() && Rule::ClustersLog.holds() => {
                 Verdict::Trouble(LACKS_RACKS.to_owned())
             }
-            () if found.has_files
-                || self.cluster.shared().mode.keeps_log()
-                || found.had_log() && self.cluster.has_memcached() =>
-            {
-                Verdict::Log
-            }
+            () if found.has_files || self.cluster.shared().mode.keeps_log() => Verdict::Log,
             // The datastore may have a marker.
             () if has_no_seed && found.content.is_none() => Verdict::Wait,
             () => {
@@ -312,7 +311,7 @@ impl Chooser<'_> {
         if asks_datastore && spares {
             saved = saved.and(datastore::spare_databases(cluster));
         }
-        if asks_datastore && !cluster.has_memcached() && notes.contains(&(Note::ClustersLog, true)) {
+        if asks_datastore && notes.contains(&(Note::ClustersLog, true)) {
             saved = saved.and(datastore::save_notes(cluster, notes));
         }
         if let Err(error) = saved {

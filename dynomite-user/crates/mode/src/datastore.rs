@@ -33,7 +33,7 @@ pub fn content(cluster: &dyn ModeEnvironment) -> io::Result<Content> {
         let server = memcached::server(cluster)?;
         return Ok(match server.refusal {
             Some(why) => Content::Unsuited(why),
-            None if memcached::has(cluster, POSITIONS)? => Content::Logged(Vec::new()),
+            None if memcached::has(cluster, POSITIONS)? => Content::Logged(memcached::notes(cluster)?),
             None if server.items > 0 => Content::Keys,
             None => Trial::default().run(cluster)?.map_or(Content::Empty, Content::Unsuited),
         });
@@ -109,6 +109,9 @@ fn notes(datastore: &mut Conversation, settings: &Settings) -> io::Result<Vec<No
 
 /// Writes the notes that hold, and deletes the others.
 pub fn save_notes(cluster: &dyn ModeEnvironment, wanted: &[(Note, bool)]) -> io::Result<()> {
+    if cluster.has_memcached() {
+        return memcached::save_notes(cluster, wanted);
+    }
     let ((mut datastore, _), settings) = (own_database(cluster)?, cluster.log_settings());
     let (saved, key) = (notes(&mut datastore, &settings)?, notes_key(&settings));
     wanted.iter().filter(|(note, holds)| saved.contains(note) != *holds).try_for_each(|(note, holds)| match holds {

@@ -14,12 +14,14 @@ use dynomite_ring::NodeState;
 use dynomite_state::Replicates;
 use dynomite_state::identity::address_of;
 
-use crate::environment::ModeEnvironment;
+use crate::environment::{ModeEnvironment, Note};
 
 /// The note of a plain cluster that has had a log before. It is only deleted.
 const LEFT: &str = "dyn_o_mite:log:left";
 /// This item exists from a change to the log until this node has compared its items.
 pub const UNCOMPARED: &str = "dyn_o_mite:log:uncompared";
+/// This item exists while the cluster's log has one rack. With further racks a node learns of the log from the members.
+const ONE_RACK: &str = "dyn_o_mite:log:one-rack";
 const POLL: Duration = Duration::from_millis(10);
 /// A new node knows the states of the members within the first time, and waits for the change to the log for the second one.
 const STATES_TIMEOUT: Duration = Duration::from_secs(3);
@@ -53,13 +55,21 @@ pub fn delete(cluster: &dyn ModeEnvironment, name: &str) -> io::Result<()> {
     if has(cluster, name)? { ask(cluster, format!("md {name}\r\n"), Expect::Meta).map(drop) } else { Ok(()) }
 }
 
+pub fn notes(cluster: &dyn ModeEnvironment) -> io::Result<Vec<Note>> {
+    Ok(if has(cluster, ONE_RACK)? { vec![Note::ClustersLog, Note::OneRack] } else { Vec::new() })
+}
+
+pub fn save_notes(cluster: &dyn ModeEnvironment, wanted: &[(Note, bool)]) -> io::Result<()> {
+    if wanted.contains(&(Note::OneRack, true)) { note(cluster, ONE_RACK) } else { delete(cluster, ONE_RACK) }
+}
+
 pub fn remove_traces(cluster: &dyn ModeEnvironment) -> io::Result<()> {
-    [POSITIONS, UNCOMPARED].into_iter().try_for_each(|name| delete(cluster, name))
+    [POSITIONS, UNCOMPARED, ONE_RACK].into_iter().try_for_each(|name| delete(cluster, name))
 }
 
 /// Deletes every item that the log keeps for itself.
 pub fn delete_own_items(memcached: &mut Conversation) -> io::Result<()> {
-    let requests = [POSITIONS, UNCOMPARED, LEFT].map(|name| Vec::from(format!("md {name}\r\n")));
+    let requests = [POSITIONS, UNCOMPARED, ONE_RACK, LEFT].map(|name| Vec::from(format!("md {name}\r\n")));
     match memcached.ask_memcached(&requests, Expect::Meta)?.iter().find(|reply| is_error(reply)) {
         Some(reply) => Err(io::Error::other(format!("memcached replies {}", reply.trim_ascii_end().escape_ascii()))),
         None => Ok(()),
