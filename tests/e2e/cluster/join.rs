@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dynomite_tests::cluster::{Member, Placement, places, settings};
 use dynomite_tests::until::holds_within;
-use dynomite_tests::{Client, Cluster, Datastore, Host, Kind, Node, NodeOptions, Shape, Value, until};
+use dynomite_tests::{Cluster, Datastore, Host, Kind, Node, NodeOptions, Shape, Value, until};
 
 use self::load::under_load;
 

@@ -278,7 +278,7 @@ impl World {
         self.note("all nodes are detached".to_owned());
         for number in 0..count {
             let (now, own) = (self.now, Settings::default().own_database());
-            self.members[number].store.within(own.into(), |store| store.ask(&[b"FLUSHDB"], now));
+            self.members[number].store.within(own, |store| store.ask(&[b"FLUSHDB"], now));
             lock(&self.modes().hosts[number].disk).delete();
         }
         (self.modes().must_keep_log, self.modes().hosts[plain].setup) = (false, Setup::Plain);
