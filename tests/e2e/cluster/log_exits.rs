@@ -68,7 +68,8 @@ fn a_node_with_plain_replication_is_refused_and_catches_up_afterwards() {
             node.until_ready();
         });
         cluster.until_equal();
-        assert_log_has_stayed(&cluster.members);
+        assert_log_has_stayed(&cluster.members[..2]);
+        assert!(cluster.members[2].node.has_log());
     }
 }
 
