@@ -197,6 +197,9 @@ impl World {
         for number in &order {
             self.modes().hosts[*number].setup = if is_upgrade { Setup::WithoutLog } else { Setup::Auto };
         }
+        if !has_keys && self.random.one_in(2) {
+            return self.begin_with_late_plain_node(&order);
+        }
         if !is_upgrade {
             self.plan_fault();
         }
@@ -214,6 +217,18 @@ impl World {
                 self.await_ready(*number)?;
             }
         }
+        self.expect_settled(Phase::Log)
+    }
+
+    /// Empty nodes begin a provisional log, and give it up when the last member starts as plain. That one must get their writes.
+    fn begin_with_late_plain_node(&mut self, order: &[usize]) -> Result<(), String> {
+        let (late, early) = order.split_last().expect("a cluster has nodes");
+        early.iter().for_each(|number| self.start(*number));
+        self.run_until(self.now + Duration::from_secs(8))?;
+        self.modes().hosts[*late].setup = Setup::Plain;
+        self.start(*late);
+        self.expect_settled(Phase::Plain)?;
+        self.restart(*late, Setup::Auto)?;
         self.expect_settled(Phase::Log)
     }
 
