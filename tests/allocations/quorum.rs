@@ -50,10 +50,7 @@ pub fn check() {
     let settings = [0, 1, 2].map(|at| cluster::settings(&shape, &places[at], &places, Some(&datastores[at])));
     let follower = settings.each_ref().map(start)[2];
     until("the follower serves", || node::serves(follower, Kind::Redis));
-    // In a cluster's first second the log has its oldest version, in which every read needs a transaction.
-    until("the log has its newest version", || {
-        settings.iter().all(|one| node::has_newest_log(one.host.port(STATS_PORT)))
-    });
+    until("each log is ready", || settings.iter().all(|one| node::has_ready_log(one.host.port(STATS_PORT))));
     let mut direct: Vec<Client> = datastores.iter().map(Datastore::client).collect();
     let value = "v".repeat(100);
     let mut client = Client::connect(follower);

@@ -116,11 +116,7 @@ impl Sides {
         let members = places.iter().map(member).collect::<Result<_>>()?;
         let sides = Sides { cluster: Cluster { shape, members }, network, _directory: directory };
         sides.cluster.until_connected();
-        // A release without versions shows neither number.
-        let is_ready = |node: &Node| {
-            let [ready, has_leader, version, newest] = figures(node, ["ready", "has_leader", "version", "version_max"]);
-            ready == 1 && has_leader == 1 && version == newest
-        };
+        let is_ready = |node: &Node| figures(node, ["ready", "has_leader"]) == [1, 1];
         until("every node is ready and has a leader", || sides.nodes().all(is_ready));
         Ok(sides)
     }

@@ -43,7 +43,7 @@ struct Recorder<'a> {
     /// One for each host, if the schedule checks that the cluster keeps its log.
     baselines: Vec<Baseline>,
     /// The log's version before an upgrade.
-    previous_version: u64,
+    previous_version: Option<u64>,
     origin: Instant,
     history: History,
     performed: Vec<(Micros, Step)>,
@@ -106,7 +106,7 @@ impl<'a> Recorder<'a> {
             ring,
             leaving: None,
             baselines,
-            previous_version: continuity::OLDEST_VERSION,
+            previous_version: None,
             origin,
             history,
             performed,
@@ -126,14 +126,6 @@ impl<'a> Recorder<'a> {
         }
         if scenario.schedule().contains(&Step::KeptLog) {
             recorder.baselines = recorder.hosts.iter().map(Baseline::of).collect::<Result<_>>()?;
-        }
-        // An older version of the log notices no flush, and lets a large value delay the heartbeats.
-        let needs_newest = scenario
-            .schedule()
-            .iter()
-            .any(|step| matches!(step, Step::Flush(_) | Step::LargeWrite(..) | Step::Overload(..)));
-        if needs_newest && recorder.hosts[0].has_log() == Some(true) {
-            recorder.await_newest_version();
         }
         recorder.origin = Instant::now();
         Ok(recorder)

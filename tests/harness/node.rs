@@ -299,11 +299,6 @@ impl Node {
         serde_json::from_str::<serde_json::Value>(&self.get("/info")).expect("it is JSON")["log"].take()
     }
 
-    /// Returns true if the log uses the newest version that this node knows.
-    pub fn has_newest_log(&self) -> bool {
-        within(self.settings.netns.as_deref(), || has_newest_log(self.stats_address()))
-    }
-
     /// Returns a number from the stats document, at any position in it.
     #[track_caller]
     pub fn stat(&self, name: &str) -> u64 {
@@ -391,12 +386,11 @@ fn http(mut client: Client, method: &str, path: &str, headers: &str) -> (u16, St
     (status, body.to_string())
 }
 
-/// Returns true if the log of the node with this stats port is ready, and uses the newest version that the node knows.
-pub fn has_newest_log(stats: SocketAddr) -> bool {
+/// Returns true if the log of the node with this stats port is ready.
+pub fn has_ready_log(stats: SocketAddr) -> bool {
     let Ok(client) = Client::try_connect(stats) else { return false };
     let info = http(client, "GET", "/info", "Host: stats\r\n").1;
-    let log = &serde_json::from_str::<serde_json::Value>(&info).expect("JSON")["log"];
-    log["ready"] == 1 && log["version"] == log["version_max"]
+    serde_json::from_str::<serde_json::Value>(&info).expect("JSON")["log"]["ready"] == 1
 }
 
 /// Returns true if a client gets a reply at this address.

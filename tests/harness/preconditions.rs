@@ -38,18 +38,16 @@ impl Node {
 }
 
 impl Cluster {
-    /// Waits until a connected cluster has finished its start. All nodes have joined then, a log has its leaders and its
-    /// newest version, and plain nodes have checked their datastores.
+    /// Waits until a connected cluster has finished its start. All nodes have joined then, a log has its leaders,
+    /// and plain nodes have checked their datastores.
     #[track_caller]
     pub fn until_settled(&self) {
         let has_redis = self.shape.kind == Kind::Redis && !self.shape.embedded;
         for node in self.members.iter().map(|member| &member.node) {
             until("a node has joined", || !node.get("/state/get_state").contains("JOINING"));
-            until("a node's log has its leaders and its newest version", || {
+            until("a node's log has its leaders", || {
                 let log = node.log_figures();
-                // A node without other members keeps the oldest version, because it may yet meet an earlier release.
-                let has_version = log["version"] == log["version_max"] || self.members.len() == 1;
-                log["enabled"] != 1 || log["ready"] == 1 && log["has_leader"] == 1 && has_version
+                log["enabled"] != 1 || log["ready"] == 1 && log["has_leader"] == 1
             });
             if has_redis && self.members.len() > 1 && has_open_plain_peer_port(node) {
                 node.until_confirmed();

@@ -1,6 +1,5 @@
 //! A timeout may fail a request, but never waives a condition.
 
-use dynomite_log::Version;
 use dynomite_log::rules::Rule;
 use dynomite_tests::resp::words;
 
@@ -40,11 +39,10 @@ fn a_call_never_overtakes_its_connection_and_a_leader_that_lags_hands_over() {
 }
 
 /// A node acknowledges a write that the leader gets late. Then it loses its datastore, and another node takes its calls.
-fn lock_through_another_node(version: Version) -> String {
+fn lock_through_another_node() -> String {
     let mut world = World::new(fastrand::Rng::with_seed(1), &[3]);
     world.jitter = 1;
     for at in 0..3 {
-        world.nodes[at].version_max = Some(version);
         world.kill(at, true);
         world.start(at);
     }
@@ -70,10 +68,8 @@ fn lock_through_another_node(version: Version) -> String {
 
 #[test]
 fn a_call_follows_the_earlier_write_also_through_another_node() {
-    for version in [Version::OLDEST, Version::NEWEST] {
-        let replies = with_and_without(Rule::After, || lock_through_another_node(version));
-        assert_eq!(replies, ["+OK\r\n$-1\r\n", "+OK\r\n+OK\r\n"], "{version:?}");
-    }
+    let replies = with_and_without(Rule::After, lock_through_another_node);
+    assert_eq!(replies, ["+OK\r\n$-1\r\n", "+OK\r\n+OK\r\n"]);
 }
 
 /// One follower of the second datacenter gets no entry of the first one, and is the first to stand for election.

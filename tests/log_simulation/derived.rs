@@ -1,6 +1,5 @@
 //! RENAME, COPY, BITOP and the STORE commands with large results. A key whose name ends in an odd digit counts as large.
 
-use dynomite_log::Version;
 use dynomite_log::rules::Rule;
 use dynomite_protocol::resp::encode;
 use dynomite_tests::resp::words;
@@ -36,19 +35,16 @@ fn as_script(line: &str) -> Vec<u8> {
 }
 
 #[test]
-fn only_the_oldest_version_dumps_a_large_result() {
-    for (version_max, is_script) in
-        [Version::OLDEST, Version::NEWEST].into_iter().flat_map(|one| [(one, false), (one, true)])
-    {
+fn a_large_result_is_not_dumped() {
+    for is_script in [false, true] {
         let mut world = World::new(fastrand::Rng::with_seed(1), &[3, 1]);
-        world.restart_all(|node| node.version_max = Some(version_max));
         world.run(4000);
         ask(&mut world, 0, 0, "SADD s0 a b;PEXPIRE s0 600000;SADD s2 b c;ZADD z0 1 a;SET b0 x");
         for line in COMMANDS {
             let before = dumped(&world);
             world.send(0, 0, &if is_script { as_script(line) } else { words(line) });
             assert!(!ask(&mut world, 0, 0, "PING").starts_with('-'), "{line}");
-            assert_eq!(dumped(&world) > before, version_max == Version::OLDEST, "{line}");
+            assert_eq!(dumped(&world), before, "{line}");
         }
         assert_eq!(keys(&mut world).join(" "), "b0 b1 s1 s2 s3 s5 s7 z0 z1 z3 z5 z7");
         assert!(

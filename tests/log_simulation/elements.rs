@@ -1,6 +1,5 @@
 //! Conflicts of single fields and members are settled without an image of their key.
 
-use dynomite_log::Version;
 use dynomite_log::rules::Rule;
 use dynomite_tests::resp::words;
 
@@ -83,17 +82,12 @@ fn an_image_of_a_field_never_creates_a_key_that_has_expired_or_was_deleted() {
 }
 
 #[test]
-fn a_restart_and_the_oldest_version_fall_back_to_an_image_of_the_key() {
-    for version_max in [Version::OLDEST, Version::NEWEST] {
-        let mut world = World::new(fastrand::Rng::with_seed(1), &[1, 1]);
-        world.restart_all(|node| node.version_max = Some(version_max));
-        world.run(4000);
-        write_concurrently(&mut world, ["ZADD k NX 1 m", "ZADD k NX 2 m"]);
-        world.run(100);
-        if version_max == Version::NEWEST {
-            world.kill(1, true);
-            world.start(1);
-        }
-        assert_eq!((keys(&mut world), images(&world)), (vec!["k".to_owned()], 1));
-    }
+fn a_restart_falls_back_to_an_image_of_the_key() {
+    let mut world = World::new(fastrand::Rng::with_seed(1), &[1, 1]);
+    world.run(4000);
+    write_concurrently(&mut world, ["ZADD k NX 1 m", "ZADD k NX 2 m"]);
+    world.run(100);
+    world.kill(1, true);
+    world.start(1);
+    assert_eq!((keys(&mut world), images(&world)), (vec!["k".to_owned()], 1));
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use dynomite_log::memcached::POSITIONS;
-use dynomite_log::{Version, Writer};
 
 use crate::datastore::{Datastore, OWN_DATABASE};
 use crate::host::Restored;
@@ -118,12 +117,9 @@ pub fn outvotes_clock(world: &World, at: usize) -> bool {
     let racks: BTreeSet<(u32, usize)> = members.map(|node| (node.place.datacenter, node.place.rack)).collect();
     let near = racks.iter().filter(|(datacenter, _)| *datacenter == world.nodes[at].place.datacenter);
     let has_others = racks.len() > 2 && near.count() > 1;
-    // The replicas compare their clocks once they use the newest version, which is a second after all have met.
+    // The replicas compare their clocks by their reports, so each one must have run for a while.
     let is_compared = |node: &Node| node.jump == 0 && node.started_at + 2000 < world.now;
-    let is_newest = |writer: &Writer| writer.status().version == Version::NEWEST;
-    has_others
-        && world.is_settled(false)
-        && world.nodes.iter().all(|node| is_compared(node) && node.writer.as_ref().is_none_or(is_newest))
+    has_others && world.is_settled(false) && world.nodes.iter().all(is_compared)
 }
 
 pub fn inject(fault: Fault, at: usize, world: &mut World) {

@@ -29,7 +29,7 @@ pub struct Evidence<'a> {
 
 pub const KNOWN: &[Known] = &[Known {
     name: "flushed datastore serves until it is noticed",
-    description: "A flush is noticed after a second at `dc_one`, and at every level only once the log has version 8.",
+    description: "A flush is noticed after a second at `dc_one`.",
     kinds: &[Kind::Value, Kind::Differing],
     applies: |evidence| evidence.meets_unnoticed_flush(),
     example: (&[Feature::Flushes], &[Fault::FlushKeys], 0),
@@ -47,7 +47,7 @@ impl Evidence<'_> {
             && request.ended() >= flush.at
     }
 
-    /// Returns true if a request without a leader may have met the key in a flushed datastore, or the log had no detection yet.
+    /// Returns true if a request without a leader may have met the key in a flushed datastore.
     fn meets_unnoticed_flush(&self) -> bool {
         let Some(case) = self.key else { return false };
         let history = &case.key.history;
@@ -58,7 +58,7 @@ impl Evidence<'_> {
                     && request.commands.iter().all(|words| is_read(words) || is_simple(words))
                     && self.follows_closely(request, flush)
             };
-            history[0].began <= flush.at && (!flush.is_newest || history.iter().any(meets))
+            history[0].began <= flush.at && history.iter().any(meets)
         })
     }
 }

@@ -175,7 +175,7 @@ impl World {
             if (node.bandwidth.is_none() || is_local && node.has_fast_local_links) && end.unsent() == 0 {
                 self.deliver(at, to, bytes);
             } else {
-                end.outbox.push(&envelope, writer.version(), &mut end.socket);
+                end.outbox.push(&envelope, &mut end.socket);
                 end.outbox.changed_load(writer.limits()).into_iter().for_each(|load| writer.set_load(id, load));
                 node.traffic.may_have_unsent = true;
             }

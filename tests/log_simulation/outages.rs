@@ -104,7 +104,7 @@ fn partitioned(disk_factor: u64) -> World {
 }
 
 #[test]
-fn a_cut_just_before_the_version_rises_is_merged_from_the_files() {
+fn a_cut_in_the_first_second_is_merged_from_the_files() {
     let mut world = World::new(fastrand::Rng::with_seed(1), &[1, 1]);
     (world.bytes_max, world.disk_factor, world.jitter) = (LIMIT, LARGE_DISK, 1);
     world.restart_all(|_| {});

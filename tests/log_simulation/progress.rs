@@ -28,8 +28,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dynomite_log::OVERFLOW_AFTER;
-
 use crate::faults::lags;
 use crate::model::Level;
 use crate::world::{Node, World};
@@ -338,24 +336,6 @@ impl Timeline {
                 let is_any_broken = period.broken() != 0 || !period.cuts.is_empty();
                 !is_local && self.prevents(period, attempt, scope) || may_await_copy && is_any_broken
             })
-    }
-
-    /// Returns true if a full log may have refused a write in a minority, or have delayed it anywhere. A log of the oldest version
-    /// cannot be reduced, and a new cluster has that version until all its nodes have been up together.
-    pub fn may_have_full_log(&self, attempt: &Attempt) -> bool {
-        let earlier = self.between(0, attempt.began);
-        let is_upgraded =
-            earlier.windows(2).any(|two| two[0].is_calm() && two[1].from - two[0].from >= SILENCE_NOTICED);
-        let is_minority = |period: &Period| {
-            let working = nodes_of(period.health.members & !period.broken() & !period.alone());
-            2 * working.filter(|node| !period.is_dead(attempt.node, *node)).count()
-                <= period.health.members.count_ones() as usize
-        };
-        // The log drops nothing for two seconds, so that a replica which returns by then needs no rebuild.
-        let first = attempt.ended.saturating_sub(SLOW + OVERFLOW_AFTER.as_millis() as u64);
-        let is_new_fault = |period: &Period| period.from >= first && !period.is_calm();
-        let is_delayed = attempt.error.is_none() && self.between(first, attempt.ended).iter().any(is_new_fault);
-        !is_upgraded && (is_delayed || self.between(attempt.began, attempt.ended).iter().any(is_minority))
     }
 
     /// Returns true if a request cannot count on being served during this period.

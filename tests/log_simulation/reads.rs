@@ -1,6 +1,5 @@
 //! A quorum read through a follower takes one round trip, and waits only for the decisions on its keys.
 
-use dynomite_log::Version;
 use dynomite_log::rules::Rule;
 use dynomite_tests::resp::words;
 
@@ -10,10 +9,10 @@ use crate::succession::avoid_lead;
 use crate::world::World;
 
 /// Returns three racks that node 0 leads. Each node has a client at `dc_quorum` with its number.
-pub fn cluster(seed: u64, version: Version) -> World {
+pub fn cluster(seed: u64) -> World {
     let mut world = World::new(fastrand::Rng::with_seed(seed), &[3]);
     world.jitter = 0;
-    world.restart_all(|node| node.version_max = Some(version));
+    world.restart_all(|_| {});
     world.run(8000);
     (0..3).for_each(|at| assert_eq!(ask(&mut world, at, at, QUORUM), "+OK\r\n"));
     assert_eq!(world.leader(), Some(0));
@@ -28,25 +27,22 @@ pub fn await_reply(world: &mut World, client: usize, millis: u64) -> String {
 
 #[test]
 fn a_read_through_a_follower_takes_two_messages() {
-    let messages = |version| {
-        let mut world = cluster(1, version);
-        let sent = |world: &World| world.nodes.iter().map(|node| node.sent.0).sum::<u64>();
-        let count = |_| {
-            world.run(13);
-            let before = sent(&world);
-            world.send(2, 2, &words("GET k"));
-            assert_eq!(await_reply(&mut world, 2, 100), "$-1\r\n");
-            sent(&world) - before
-        };
-        // Reports travel meanwhile.
-        (0..20).map(count).min()
+    let mut world = cluster(1);
+    let sent = |world: &World| world.nodes.iter().map(|node| node.sent.0).sum::<u64>();
+    let count = |_| {
+        world.run(13);
+        let before = sent(&world);
+        world.send(2, 2, &words("GET k"));
+        assert_eq!(await_reply(&mut world, 2, 100), "$-1\r\n");
+        sent(&world) - before
     };
-    assert_eq!([Version::NEWEST, Version::OLDEST].map(messages), [Some(2), Some(6)]);
+    // Reports travel meanwhile.
+    assert_eq!((0..20).map(count).min(), Some(2));
 }
 
 /// The leader executes a read after its key's deadline, which the next leader has extended. Returns the reply.
-fn late_read(seed: u64, version: Version) -> String {
-    let mut world = cluster(seed, version);
+fn late_read(seed: u64) -> String {
+    let mut world = cluster(seed);
     avoid_lead(&mut world, 0, true);
     assert_eq!(ask(&mut world, 0, 0, "SET k v PX 1700"), "+OK\r\n");
     // The request to stand for election is delayed until the leader serves again.
@@ -69,17 +65,15 @@ fn late_read(seed: u64, version: Version) -> String {
 
 #[test]
 fn a_follower_takes_no_reply_of_a_leader_that_it_has_helped_to_depose() {
-    for (rule, version) in [(Rule::LateReply, Version::NEWEST), (Rule::Requested, Version::OLDEST)] {
-        let misses = || (0..30).filter(|seed| late_read(*seed, version) != "$1\r\nv\r\n").count();
-        let [right, wrong] = with_and_without(rule, misses);
-        assert!(right == 0 && wrong > 0, "{rule:?}: {right} {wrong}");
-    }
+    let misses = || (0..30).filter(|seed| late_read(*seed) != "$1\r\nv\r\n").count();
+    let [right, wrong] = with_and_without(Rule::LateReply, misses);
+    assert!(right == 0 && wrong > 0, "{right} {wrong}");
 }
 
 #[test]
 fn a_follower_that_has_forgotten_its_vote_confirms_no_read() {
     let case = || {
-        let mut world = cluster(1, Version::NEWEST);
+        let mut world = cluster(1);
         assert_eq!(ask(&mut world, 0, 0, "SET k old"), "+OK\r\n");
         isolate(&mut world, 0);
         // The old leader's timers run at a tenth of their speed, so it still leads when the follower is back.
@@ -108,7 +102,7 @@ fn a_follower_that_has_forgotten_its_vote_confirms_no_read() {
 #[test]
 fn a_read_waits_only_for_a_decision_that_may_have_written_its_keys() {
     let is_answered = |at: usize, line: &str| {
-        let mut world = cluster(1, Version::NEWEST);
+        let mut world = cluster(1);
         assert_eq!(ask(&mut world, 0, 9, QUORUM), "+OK\r\n");
         world.nodes[0].bandwidth = Some(1_250_000);
         world.send(0, 9, &words(&format!("SET large {}", "x".repeat(1_000_000))));

@@ -33,8 +33,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 2_210_001_256, &[], &[]),
     // A leader restarts with an uncommitted decision in its files and its keys, and the marker is flushed.
     (STABLE + 2_210_002_586, &[], &[Branch::OwnProposalWithoutMarker]),
-    // In the oldest version, a restarted node passes a quorum write on before it has heard the leader.
-    (STABLE + 2_210_009_611, &[], &[Branch::UnheardLeader]),
+    // A restarted node passes a quorum write on before it has heard the leader.
+    (STABLE + 2_210_009_611, &[], &[]),
     // The image of an unlogged write reaches a replica that has just started without its files.
     (STABLE + 2_410_001_919, &[], &[Branch::ImageMeetsUnknown]),
     // All markers are flushed while one clock is ahead, and that replica has the most entries.

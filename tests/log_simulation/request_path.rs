@@ -1,6 +1,6 @@
 //! The savings of a healthy request: shared calls, reads without a transaction, quoted values, and followers that wait.
 
-use dynomite_log::{NodeFacts, Version};
+use dynomite_log::NodeFacts;
 use dynomite_tests::resp::words;
 
 use crate::histories::{QUORUM, status, values};
@@ -29,22 +29,20 @@ fn request(world: &mut World, line: &str) -> String {
 
 #[test]
 fn the_clients_of_one_wake_up_share_a_call_and_get_their_own_replies() {
-    for (version, calls) in [(Version::NEWEST, 1), (Version::HISTORIES, CLIENTS.len())] {
-        let mut world = cluster(1, version);
-        connect_clients(&mut world, FOLLOWER);
-        let before = status(&world, FOLLOWER).counts.calls_forwarded;
-        for client in CLIENTS {
-            let pipeline = words(&format!("INCRBY n{client} {client}")).repeat(1 + client % 3);
-            world.send(FOLLOWER, client, &pipeline);
-        }
-        world.run(100);
-        for client in CLIENTS {
-            let expected: String = (1..=1 + client % 3).map(|times| format!(":{}\r\n", times * client)).collect();
-            assert_eq!(replies(&mut world, client), expected);
-        }
-        let counts = status(&world, FOLLOWER).counts;
-        assert_eq!((counts.calls_forwarded - before, counts.calls_failed), (calls as u64, 0));
+    let mut world = cluster(1);
+    connect_clients(&mut world, FOLLOWER);
+    let before = status(&world, FOLLOWER).counts.calls_forwarded;
+    for client in CLIENTS {
+        let pipeline = words(&format!("INCRBY n{client} {client}")).repeat(1 + client % 3);
+        world.send(FOLLOWER, client, &pipeline);
     }
+    world.run(100);
+    for client in CLIENTS {
+        let expected: String = (1..=1 + client % 3).map(|times| format!(":{}\r\n", times * client)).collect();
+        assert_eq!(replies(&mut world, client), expected);
+    }
+    let counts = status(&world, FOLLOWER).counts;
+    assert_eq!((counts.calls_forwarded - before, counts.calls_failed), (1, 0));
 }
 
 #[test]
@@ -68,7 +66,7 @@ fn a_key_that_waits_for_its_copy_delays_no_other_client_of_its_call() {
 
 #[test]
 fn a_read_without_a_transaction_notices_a_flush() {
-    let mut world = cluster(1, Version::NEWEST);
+    let mut world = cluster(1);
     assert_eq!(request(&mut world, "SET k v"), "+OK\r\n");
     let is_bare = |batch: &Vec<u8>| *batch == [words("GET k"), words("DBSIZE")].concat();
     world.send(FOLLOWER, FOLLOWER, &words("GET k"));
@@ -86,23 +84,21 @@ fn a_read_without_a_transaction_notices_a_flush() {
 #[test]
 fn a_long_value_does_not_return_to_the_follower_that_has_forwarded_it() {
     let value: String = (0..4000).map(|number| format!("{number:05}")).collect();
-    for (version, transfers) in [(Version::NEWEST, 2), (Version::HISTORIES, 3)] {
-        for options in ["", " EX 100"] {
-            let mut world = cluster(1, version);
-            let sent = |world: &World| world.nodes.iter().map(|node| node.sent.1 as usize).sum::<usize>();
-            let before = sent(&world);
-            assert_eq!(request(&mut world, &format!("SET k {value}{options}")), "+OK\r\n");
-            world.run(30);
-            assert_eq!((sent(&world) - before) / value.len(), transfers);
-            assert!(values(&mut world, "k").iter().all(|one| *one == value));
-        }
+    for options in ["", " EX 100"] {
+        let mut world = cluster(1);
+        let sent = |world: &World| world.nodes.iter().map(|node| node.sent.1 as usize).sum::<usize>();
+        let before = sent(&world);
+        assert_eq!(request(&mut world, &format!("SET k {value}{options}")), "+OK\r\n");
+        world.run(30);
+        assert_eq!((sent(&world) - before) / value.len(), 2);
+        assert!(values(&mut world, "k").iter().all(|one| *one == value));
     }
 }
 
 #[test]
 fn followers_without_readers_apply_a_steady_load_in_fewer_batches() {
     let batches = |has_no_readers| {
-        let mut world = cluster(1, Version::NEWEST);
+        let mut world = cluster(1);
         for writer in world.nodes.iter_mut().filter_map(|node| node.writer.as_mut()) {
             writer.set_facts(NodeFacts { has_no_readers, ..NodeFacts::default() });
         }

@@ -6,7 +6,7 @@
 mod setup;
 mod steps;
 
-use dynomite_log::{Marker, Version, Writer};
+use dynomite_log::{Marker, Writer};
 use dynomite_tests::resp::words;
 
 use crate::cache;
@@ -56,8 +56,6 @@ pub struct Injected {
     pub at: u64,
     pub node: usize,
     pub fault: Fault,
-    /// False for a flush at a node that uses an older version of the log.
-    pub is_newest: bool,
 }
 
 pub struct Run {
@@ -287,11 +285,7 @@ impl Run {
         if fault.changes_ring() {
             self.timeline.on_ring_change(matches!(fault, Fault::Move | Fault::Leave | Fault::Remove));
         }
-        // A node that is down starts with the version that the others use.
-        let of_others = world.nodes.iter().filter_map(|node| node.writer.as_ref()).map(Writer::version).max();
-        let version = world.nodes[at].writer.as_ref().map(Writer::version).or(of_others);
-        let is_newest = version.is_none_or(|version| version == Version::NEWEST);
-        self.injected.push(Injected { at: world.now, node: at, fault, is_newest });
+        self.injected.push(Injected { at: world.now, node: at, fault });
         let was_congested = world.is_congested(at);
         inject(fault, at, world);
         if was_congested && world.nodes[at].links.is_empty() {
@@ -367,7 +361,6 @@ impl Run {
     /// Returns true if a reply has succeeded in time, or the schedule explains why it has not.
     pub fn explains(&self, attempt: &Attempt, may_await_copy: bool) -> bool {
         self.timeline.explains(attempt, may_await_copy)
-            || self.features.has(Feature::Overflow) && self.timeline.may_have_full_log(attempt)
             || attempt.error.is_none() && attempt.ended - attempt.began <= self.transfer_time(attempt)
     }
 

@@ -2,8 +2,8 @@
 
 mod saves;
 
+use dynomite_log::Writer;
 use dynomite_log::message::MergeStep;
-use dynomite_log::{Version, Writer};
 use dynomite_ring::ConsistencyLevel::{self, DcOne, DcQuorum};
 use dynomite_tests::resp::words;
 
@@ -335,11 +335,9 @@ fn a_former_owner_keeps_its_blocked_clients_and_does_not_divide_the_merged_shard
 }
 
 #[test]
-fn shards_do_not_merge_while_a_member_runs_an_earlier_release_or_is_down() {
+fn shards_do_not_merge_while_a_member_is_down() {
     let mut racks = [vec![vec![0], vec![HALF]], vec![vec![0]], vec![vec![0]]].into_iter();
     let mut world = World::with_tokens(fastrand::Rng::with_seed(1), &[3], |_| racks.next().unwrap());
-    world.nodes[3].version_max = Some(Version::HISTORIES);
-    world.restart_all(|_| {});
     world.run(4000);
     fill(&mut world);
     world.remove(1);
@@ -348,11 +346,9 @@ fn shards_do_not_merge_while_a_member_runs_an_earlier_release_or_is_down() {
         assert_eq!(order_merge(world, 0), 1);
         world.nodes[0].writer.as_ref().unwrap().merge_step().is_some()
     };
-    assert!(!begins(&mut world));
-    world.restart_all(|node| node.version_max = None);
-    world.run(3000);
+    world.run(6000);
     world.kill(3, true);
-    assert!(status(&world, 0).version == Version::NEWEST && !begins(&mut world));
+    assert!(!begins(&mut world));
     world.start(3);
     assert!(begins(&mut world));
     assert_eq!((keys(&mut world).len(), shards(&world)), (40, vec![1; 3]));

@@ -75,10 +75,8 @@ pub struct Node {
     pub forgets: bool,
     /// It has no directory, so its log ends with its process.
     pub is_memory_only: bool,
-    /// `Some`: its release reads no newer version of the log.
+    /// `Some`: the newest version of the log that its release reads.
     pub version_max: Option<Version>,
-    /// The last time at which its cache's log, in the oldest version, exceeded its limit.
-    pub overflowed_without_keys_at: Option<u64>,
     pub files: Files,
     pub boot: u64,
     pub started_at: u64,
@@ -433,9 +431,6 @@ impl World {
             }
             let output = writer.advance();
             worker.set_readable(writer.is_readable());
-            if node.memcached.is_some() && writer.version() == Version::OLDEST && writer.status().is_full {
-                node.overflowed_without_keys_at = Some(now);
-            }
             node.busy = node.busy.zip(started).map(|(busy, started)| busy + started.elapsed());
             self.perform(at, output);
             if closes {

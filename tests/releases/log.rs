@@ -96,11 +96,7 @@ impl Site {
         let script = format!("#!/bin/sh\nexec unshare -m sh -c '{mount} && exec \"$0\" \"$@\"' {daemon:?} \"$@\"\n");
         fs::write(&program, script).expect("written");
         fs::set_permissions(&program, fs::Permissions::from_mode(0o700)).expect("executable");
-        let site = Site::start(shape(sample), root, &program, |_| {}).expect("recording needs the datastore");
-        until("the log has its newest version", || {
-            site.cluster.members.iter().all(|member| member.node.has_newest_log())
-        });
-        site
+        Site::start(shape(sample), root, &program, |_| {}).expect("recording needs the datastore")
     }
 
     pub fn restored(release: &str, sample: &str, prepare: impl FnOnce(&mut [Client])) -> Option<Site> {

@@ -37,7 +37,6 @@ pub fn record(release: &str) {
         tree::copy_with_prefixes(state.path(), &sample.join(name), &prefixes.each_ref().map(String::as_str));
     };
     let mut cluster = Cluster::start(shape(state.path())).expect("recording needs Redis");
-    until("the log has its newest version", || cluster.members.iter().all(|member| member.node.has_newest_log()));
     until("the nodes know three holders", || holders(0).matches(',').count() == 3 && holders(0) == holders(2));
     assert_eq!(cluster.members[2].node.stop(), Some(0));
     save(2, "replaced");

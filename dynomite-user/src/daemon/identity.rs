@@ -29,6 +29,8 @@ pub fn is_former_member(config: &Config) -> bool {
     saved.map_or(true, |saved| saved.is_some_and(is_same))
 }
 
+const _: () = assert!(NodeProfile::LOG_VERSION_MIN == Version::OLDEST.number());
+
 /// Returns the verifier of a node that starts.
 pub fn load(config: &Config, has_seed_provider: bool) -> Arc<Verifier> {
     let path = state_file::path_of_rack(config, PREFIX);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use dynomite_base::{Moment, Stat, Stats};
 use dynomite_log::message::Envelope;
 use dynomite_log::outbox::{Outbox, PIECE_BYTES};
-use dynomite_log::{NodeId, Version, Writer};
+use dynomite_log::{NodeId, Writer};
 use mio::{Registry, Token};
 use slab::Slab;
 
@@ -18,10 +18,8 @@ use super::Surroundings;
 use super::pipe::{HANDSHAKE_TIMEOUT_MAX, Pipe};
 use crate::net::stream::Stream;
 
-/// `VERSION` follows in one byte.
-const PREAMBLE: &[u8] = b"dynomite log";
-/// Every link begins with the oldest version. The writers then announce the newer ones that they read.
-const VERSION: u8 = Version::OLDEST.number();
+/// The sender's id follows. The last byte never changes, because the writers announce their versions in a message.
+const PREAMBLE: &[u8] = b"dynomite log\x07";
 /// A link on which nothing comes for this long is closed, if the writer expects reports on it.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// An attempt to connect is given up sooner, because TCP would repeat its first packet ever more rarely.
@@ -30,7 +28,7 @@ const REDIAL: Duration = Duration::from_millis(100);
 /// Of two nodes the one with the greater id waits so long before it dials, so that usually only one does.
 const SECOND_DIAL: Duration = Duration::from_millis(300);
 /// A link whose receiver has left more than the largest request unread is closed. The receiver fetches the entries later.
-/// Only a relay or a node of the oldest version gets so far, because writes otherwise wait for a congested link.
+/// Only a relay gets so far, because writes otherwise wait for a congested link.
 const UNSENT_MAX: usize = 640 << 20;
 /// The tokens below this one belong to the waker, the datastore and the alarms.
 pub const FIRST_TOKEN: usize = 4;
@@ -67,7 +65,7 @@ pub struct Links {
 }
 
 fn preamble(writer: &Writer) -> Vec<u8> {
-    [PREAMBLE, &[VERSION], &writer.id().0.to_le_bytes()].concat()
+    [PREAMBLE, &writer.id().0.to_le_bytes()].concat()
 }
 
 impl Link {
@@ -189,15 +187,12 @@ impl Links {
     #[cold]
     fn receive_preamble(&mut self, index: usize, writer: &mut Writer, now: Moment) -> io::Result<()> {
         let link = &mut self.links[index];
-        let Some((start, rest)) = link.pipe.inbox().split_at_checked(PREAMBLE.len() + 1) else { return Ok(()) };
+        let Some((start, rest)) = link.pipe.inbox().split_at_checked(PREAMBLE.len()) else { return Ok(()) };
         let Some(id) = rest.first_chunk().map(|id| NodeId(u64::from_le_bytes(*id))) else { return Ok(()) };
-        if start != [PREAMBLE, &[VERSION]].concat()
-            || id == writer.id()
-            || link.dialled.is_some_and(|dialled| dialled != id)
-        {
+        if start != PREAMBLE || id == writer.id() || link.dialled.is_some_and(|dialled| dialled != id) {
             return Err(io::Error::other("the other end is not the writer that was expected"));
         }
-        link.pipe.consume(PREAMBLE.len() + 1 + 8);
+        link.pipe.consume(PREAMBLE.len() + 8);
         let is_dialled_by_first = link.dialled.is_some() == (writer.id() < id);
         if link.dialled.is_some() {
             link.pipe.outbox.tail().extend_from_slice(&preamble(writer));
@@ -252,7 +247,7 @@ impl Links {
             let Link { pipe, outbox, .. } = &mut self.links[index];
             match pipe.outbox.len() + outbox.bytes() > UNSENT_MAX {
                 true => failed.push(index),
-                false => outbox.push(envelope, writer.version(), &mut pipe.outbox),
+                false => outbox.push(envelope, &mut pipe.outbox),
             }
         }
         for (index, link) in &mut self.links {

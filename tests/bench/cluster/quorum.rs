@@ -105,11 +105,12 @@ pub fn start_from_init(args: &Args, directory: &Path, lines: &[&str]) -> Result<
     Ok((nodes, datastores))
 }
 
-/// Waits for the leader and for the newest version of the messages, if the nodes have the log.
+/// Waits for the leader, if the nodes have the log. The daemon of the last release also has to reach its newest version.
 pub fn until_first_leads(nodes: &[Node]) {
     if nodes[0].settings.lines.iter().any(|line| line == "replication: log") {
         until("the first node leads", || nodes[0].get("/v1/leadership").contains("\"shards_led\":1"));
-        until("the log has its newest version", || nodes.iter().all(Node::has_newest_log));
+        let is_ready = |log: serde_json::Value| log["ready"] == 1 && log["version"] == log["version_max"];
+        until("each log is ready", || nodes.iter().map(Node::log_figures).all(is_ready));
     }
 }
 

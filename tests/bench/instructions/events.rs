@@ -4,7 +4,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use dynomite_tests::{Client, Cluster, Shape, until};
+use dynomite_tests::{Client, Cluster, Shape};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -19,9 +19,7 @@ fn start(directory: &std::path::Path, args: &Args) -> Result<Cluster> {
     let lines = ["workers: 1", "read_consistency: dc_quorum", "write_consistency: dc_quorum", "timeout: 10000"];
     let lines = lines.map(String::from).into_iter().chain([format!("state_directory: {}", directory.display())]);
     let shape = lines.chain(args.conf.clone()).fold(Shape::log(1, 3, 1), |shape, line| shape.line(&line));
-    let cluster = Cluster::start(shape).context("this benchmark needs redis-server")?;
-    until("the log has its newest version", || cluster.members.iter().all(|member| member.node.has_newest_log()));
-    Ok(cluster)
+    Cluster::start(shape).context("this benchmark needs redis-server")
 }
 
 fn send(client: &mut Client, line: &str, count: u64) -> Result<()> {

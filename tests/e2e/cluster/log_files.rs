@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use dynomite_tests::site::run;
-use dynomite_tests::{Cluster, Shape, Value};
+use dynomite_tests::{Cluster, Shape, Value, until};
 
 use super::log_rings::at_quorum;
 
@@ -83,4 +83,29 @@ fn zeros_at_the_end_of_the_log_cause_no_rebuild_and_no_loss() {
         }
         assert_resumes(&mut cluster, count);
     }
+}
+
+#[test]
+fn a_lone_member_keeps_its_keys_when_the_node_and_its_datastore_are_killed() {
+    const KEYS: i64 = 1500;
+    let directory = tempfile::tempdir().unwrap();
+    // The datastore has save points, and reaches none of them.
+    let shape = Shape::log(1, 1, 1).datastore_options(&["--save", "3600", "1000000"]).line("log_bytes_max: 8mb");
+    let shape = shape.line(&format!("state_directory: {}", directory.path().display()));
+    let Some(mut cluster) = Cluster::start(shape) else { return };
+    let (mut client, value) = (cluster.client(0), |key: i64| format!("{key:010}").repeat(1000));
+    for key in 0..KEYS {
+        assert_eq!(client.call(["SET", &format!("k{key}"), &value(key)]), Value::ok());
+    }
+    let member = &mut cluster.members[0];
+    member.node.kill();
+    member.datastore.as_mut().unwrap().restart();
+    member.node.launch();
+    until("the node serves", || member.node.serves() && member.node.log_figures()["ready"] == 1);
+    let mut client = member.node.client();
+    assert_eq!(client.ask("DBSIZE"), Value::Integer(KEYS));
+    for key in 0..KEYS {
+        assert_eq!(client.ask(&format!("GET k{key}")).text(), value(key));
+    }
+    assert_eq!(member.node.stat("lost_entries"), 0);
 }

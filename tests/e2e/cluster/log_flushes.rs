@@ -9,7 +9,6 @@ use super::log_rings::{at_quorum, start_racks};
 fn a_flush_in_a_script_is_not_taken_for_that_of_another_client() {
     let Some(cluster) = Cluster::start(at_quorum(Shape::log(1, 3, 1))) else { return };
     let leader = cluster.until_led();
-    until("the version is agreed", || cluster.members.iter().all(|member| member.node.has_newest_log()));
     let mut client = cluster.client(leader);
     let script = "redis.pcall('FLUSHDB', 'soon') redis.call('flushDB') return redis.call('INCR', KEYS[1])";
     for _ in 0..5 {

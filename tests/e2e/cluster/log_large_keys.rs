@@ -2,7 +2,6 @@
 
 use std::thread;
 
-use dynomite_tests::cluster::Member;
 use dynomite_tests::resp::words;
 use dynomite_tests::{Client, Cluster, Shape, Value, until};
 
@@ -25,10 +24,8 @@ fn copies(cluster: &Cluster) -> u64 {
     total(cluster, "images") + total(cluster, "keys_copied")
 }
 
-/// Waits until the cluster uses the version of the log that has element images and derived effects, and until no key needs a copy.
+/// Waits until the replicas are equal, and no key needs a copy.
 fn until_at_rest(cluster: &Cluster) {
-    let info = |member: &Member| serde_json::from_str::<serde_json::Value>(&member.node.get("/info")).unwrap();
-    until("the version has risen", || cluster.members.iter().all(|member| info(member)["log"]["version"] != 7));
     cluster.until_equal();
     until("no key is in doubt", || total(cluster, "keys_in_doubt") == 0);
 }

@@ -7,8 +7,8 @@ use dynomite_tests::{Cluster, Datastore, Shape, Value, until};
 use super::log_choice::start;
 use super::status::admin;
 
-/// Returns a cluster that uses the newest version of the log.
-pub fn start_newest(shape: Shape) -> Option<Cluster> {
+/// Returns a cluster whose writes have `dc_quorum`.
+pub fn start_with_quorum(shape: Shape) -> Option<Cluster> {
     start(shape.line("write_consistency: dc_quorum"))
 }
 
@@ -39,7 +39,7 @@ fn restart_datastores(cluster: &mut Cluster) {
 
 #[test]
 fn a_flushed_datastore_gets_its_keys_back_and_check_warns() {
-    let Some(cluster) = start_newest(Shape::log(1, 3, 1)) else { return };
+    let Some(cluster) = start_with_quorum(Shape::log(1, 3, 1)) else { return };
     write(&cluster, "k", 1000, "1");
     assert_eq!(cluster.datastores()[2].ask("FLUSHDB"), Value::ok());
     until("the keys are back", || sizes(&cluster) == [1000; 3] && all(&cluster, "shortfalls") == [0, 0, 1].map(Some));
@@ -51,7 +51,7 @@ fn a_flushed_datastore_gets_its_keys_back_and_check_warns() {
 
 #[test]
 fn a_flush_of_the_database_with_the_positions_causes_no_rebuild_and_flushall_does() {
-    let Some(cluster) = start_newest(Shape::log(1, 3, 1)) else { return };
+    let Some(cluster) = start_with_quorum(Shape::log(1, 3, 1)) else { return };
     write(&cluster, "k", 100, "1");
     let before = all(&cluster, "rebuilds");
     let mut datastores = cluster.datastores();
@@ -69,7 +69,7 @@ fn a_flush_of_the_database_with_the_positions_causes_no_rebuild_and_flushall_doe
 
 #[test]
 fn a_flushed_leader_keeps_counters_and_locks() {
-    let Some(cluster) = start_newest(Shape::log(1, 3, 1)) else { return };
+    let Some(cluster) = start_with_quorum(Shape::log(1, 3, 1)) else { return };
     write(&cluster, "k", 100, "1");
     let mut client = cluster.client(0);
     assert_eq!(client.ask("MSET n 100 lock first"), Value::ok());
@@ -81,7 +81,7 @@ fn a_flushed_leader_keeps_counters_and_locks() {
 
 #[test]
 fn a_leader_that_has_evicted_everything_keeps_counters_and_locks() {
-    let Some(cluster) = start_newest(Shape::log(1, 3, 1)) else { return };
+    let Some(cluster) = start_with_quorum(Shape::log(1, 3, 1)) else { return };
     let mut client = cluster.client(0);
     assert_eq!(client.ask("MSET n 100 lock first"), Value::ok());
     cluster.until_equal();
@@ -96,7 +96,7 @@ fn a_leader_that_has_evicted_everything_keeps_counters_and_locks() {
 fn the_files_restore_the_writes_since_the_last_save_after_all_processes_have_died() {
     let directory = tempfile::tempdir().unwrap();
     let shape = Shape::log(1, 3, 1).line("log_bytes_max: 2MB").line("log_disk_bytes_max: 2MB");
-    let Some(mut cluster) = start_newest(shape.line(&format!("state_directory: {}", directory.path().display())))
+    let Some(mut cluster) = start_with_quorum(shape.line(&format!("state_directory: {}", directory.path().display())))
     else {
         return;
     };
@@ -121,7 +121,7 @@ fn the_files_restore_the_writes_since_the_last_save_after_all_processes_have_die
 
 #[test]
 fn lost_writes_are_a_problem_until_a_restore_or_an_acceptance() {
-    let Some(mut cluster) = start_newest(Shape::log(1, 3, 1)) else { return };
+    let Some(mut cluster) = start_with_quorum(Shape::log(1, 3, 1)) else { return };
     let (directory, file) = (tempfile::tempdir().unwrap(), cluster.members[0].node.write_configuration());
     let (path, host) = (directory.path().display(), cluster.members[1].place.host);
     let server = cluster.members[0].datastore.as_ref().unwrap().program().display().to_string();
@@ -147,7 +147,7 @@ fn lost_writes_are_a_problem_until_a_restore_or_an_acceptance() {
 
 #[test]
 fn an_emptied_cache_is_no_loss() {
-    let Some(mut cluster) = start_newest(Shape::log(1, 3, 1)) else { return };
+    let Some(mut cluster) = start_with_quorum(Shape::log(1, 3, 1)) else { return };
     write(&cluster, "k", 20, "1");
     until_dropped(&cluster);
     cluster.members.iter().for_each(|member| member.node.process().pause());
@@ -168,7 +168,8 @@ fn an_emptied_cache_is_no_loss() {
 fn a_failed_sync_is_reported_and_loses_no_write() {
     let directory = tempfile::tempdir().unwrap();
     let shape = Shape::log(1, 3, 1).line("log_bytes_max: 2MB").line("log_disk_bytes_max: 2MB");
-    let Some(cluster) = start_newest(shape.line(&format!("state_directory: {}", directory.path().display()))) else {
+    let Some(cluster) = start_with_quorum(shape.line(&format!("state_directory: {}", directory.path().display())))
+    else {
         return;
     };
     let node = &cluster.members[2].node;

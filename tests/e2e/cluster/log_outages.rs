@@ -4,11 +4,11 @@ use std::path::Path;
 
 use dynomite_tests::{Cluster, Shape, Value, until};
 
-use super::log_losses::start_newest;
+use super::log_losses::start_with_quorum;
 
 fn start(racks: usize, directory: &Path, lines: &[&str]) -> Option<Cluster> {
     let shape = Shape::log(1, racks, 1).line(&format!("state_directory: {}", directory.display()));
-    start_newest(lines.iter().fold(shape, |shape, line| shape.line(line)))
+    start_with_quorum(lines.iter().fold(shape, |shape, line| shape.line(line)))
 }
 
 /// Writes 8 MB to 20 keys at `dc_one`, and counts these writes in a further key.

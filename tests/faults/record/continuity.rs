@@ -16,8 +16,6 @@ use crate::process::{CONDITION_TIMEOUT, wait_for};
 const REBUILDS: &str = "dynomite_log_rebuilds_total";
 const VERSION: &str = "dynomite_log_version";
 const VERSION_MAX: &str = "dynomite_log_version_max";
-/// Every log begins with this version.
-pub const OLDEST_VERSION: u64 = 7;
 /// A node writes these words when it leaves the log or starts without it, and when it gives up its datastore's keys.
 const WORDS: [&str; 2] = ["plain replication", "rebuilt"];
 
@@ -87,7 +85,7 @@ impl Recorder<'_> {
             self.hosts[0].metric(VERSION_MAX).with_context(|| format!("a node has no metric {VERSION_MAX}"))?;
         let is_used = || self.ring.members.iter().all(|host| self.hosts[*host].metric(VERSION) == Some(version));
         ensure!(wait_for(is_used), "the new cluster does not use version {version} of the log");
-        self.previous_version = version;
+        self.previous_version = Some(version);
         Ok(())
     }
 
@@ -95,7 +93,7 @@ impl Recorder<'_> {
         for host in self.ring.members.clone() {
             let is_asked = self.hosts[host].node.is_up() && self.hosts[host].runs_upgraded_program();
             let version = is_asked.then(|| self.hosts[host].metric(VERSION));
-            if let Some(version) = version.filter(|version| *version != Some(self.previous_version)) {
+            if let Some(version) = version.filter(|version| *version != self.previous_version) {
                 self.record(Event::Interrupted(format!("node {host} uses version {version:?} too early")));
             }
         }
@@ -104,7 +102,7 @@ impl Recorder<'_> {
     pub(super) fn await_newest_version(&mut self) {
         let is_newest = |host: &Host| {
             let version = host.metric(VERSION);
-            version > Some(OLDEST_VERSION) && version == host.metric(VERSION_MAX)
+            version.is_some() && version == host.metric(VERSION_MAX)
         };
         self.await_nodes("does not use the newest version of the log", CONDITION_TIMEOUT, is_newest);
     }

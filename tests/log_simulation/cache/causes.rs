@@ -101,11 +101,8 @@ impl Causes<'_> {
         let writes = self.key.history.iter().filter(|one| !one.verb.is_read() && one.began <= time);
         let disturbed = writes.filter(|one| !self.is_calm(one.began, one.ended.saturating_add(DELIVERY)));
         let origin = |one: &Request| (self.datacenter(one), (self.level == Level::One).then_some(one.node));
-        // The oldest version keeps no keys of dropped entries, so each late write may have met a newer one.
-        let overflowed_at = world.nodes.iter().filter_map(|node| node.overflowed_without_keys_at).max();
         features.has(Feature::Overflow)
-            && (disturbed.clone().any(|one| Some(one.began) <= overflowed_at)
-                || world.nodes.iter().any(|node| has_lost_log(node.place.datacenter))
+            && (world.nodes.iter().any(|node| has_lost_log(node.place.datacenter))
                 || disturbed.map(origin).collect::<BTreeSet<_>>().len() > 1)
     }
 

@@ -129,7 +129,6 @@ impl Context {
     }
 
     pub fn record(&mut self, record: &Record) {
-        invariant!(record.since() <= self.version, "a file has only the records of its version");
         self.out.records.push(record);
     }
 
@@ -154,7 +153,6 @@ impl Context {
     }
 
     pub fn send_through(&mut self, hop: NodeId, to: NodeId, message: Message) {
-        invariant!(message.since() <= self.version, "a form is sent only when all members read it");
         self.out.messages.push((hop, self.envelope(to, message)));
     }
 

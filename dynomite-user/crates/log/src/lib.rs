@@ -60,7 +60,7 @@ pub use model::members::Ring;
 pub use model::position::{NodeId, Vector};
 pub use model::settings::{Limits, Settings};
 pub use model::version::Version;
-pub use replica::{COSTLY_SHARERS_MAX, Left, OVERFLOW_AFTER, REPLY_BYTES, Remainder, WRITTEN_LATER, limit_by_size};
+pub use replica::{COSTLY_SHARERS_MAX, Left, REPLY_BYTES, Remainder, WRITTEN_LATER, limit_by_size};
 pub use storage::record;
 pub use storage::record::FilePiece;
 pub use transport::{message, outbox};

@@ -68,7 +68,6 @@ pub use batches::batch_limit::{COSTLY_SHARERS_MAX, REPLY_BYTES, limit_by_size};
 pub use execute::job::{Job, RemoteCaller};
 pub use lifecycle::ending::{Left, Remainder};
 pub use redis::late_deletions::WRITTEN_LATER;
-pub use retention::truncation::OVERFLOW_AFTER;
 
 #[derive(Clone)]
 pub struct Replica {

@@ -40,7 +40,6 @@ use crate::datastore::batch::each_request;
 use crate::model::call::{Call, Caller, Failure, Outcome, Replies};
 use crate::model::fault::Fault;
 use crate::model::position::{NodeId, Vector};
-use crate::model::version::Version;
 use crate::replica::{Job, RemoteCaller, Replica};
 use crate::transport::message::Route;
 use crate::transport::outbox::Load;
@@ -246,13 +245,6 @@ impl Router {
         let has_expired = task.call.timeout == 0 && task.blocking.is_none() && matches!(task.sender, Sender::Worker(_));
         let choice = match choice {
             Choice::Execute(_) | Choice::Final(..) | Choice::Home(_) if has_expired => Choice::Wait(Failure::Lagging),
-            // In the version that needs this wait, a shared call is returned to its worker below.
-            Choice::Home(to)
-                if !task.call.may_be_unshared()
-                    && self.acknowledged.may_be_overtaken(task.call.level, &after, to, cx) =>
-            {
-                Choice::Wait(Failure::NoReplica)
-            }
             Choice::Final(to, _) | Choice::Home(to)
                 if task.call.has_writes && cx.peers.load(to, cx.now) == Load::Congested =>
             {
@@ -266,7 +258,7 @@ impl Router {
         };
         if task.is_acknowledged_here() {
             let is_read = matches!(choice, Choice::Final(_, Some(_))) && !task.call.has_writes;
-            let reader = replica.filter(|_| is_read && cx.version >= Version::HISTORIES);
+            let reader = replica.filter(|_| is_read);
             task.reader = reader.map(|replica| replica.election().origin());
         }
         let (to, route, term) = match choice {
@@ -275,11 +267,6 @@ impl Router {
                 return task.state = State::Waiting(failure);
             }
             Choice::Refuse => return self.finish(number, Err(Failure::NoReplica), Vector::default(), cx),
-            Choice::Final(..) | Choice::Home(_)
-                if task.call.may_be_unshared() && cx.version < Version::SHARED_CALLS =>
-            {
-                return self.finish(number, Err(Failure::Unshared), Vector::default(), cx);
-            }
             Choice::Bounce => return self.bounce(number, cx),
             Choice::Execute(term) => {
                 let caller = match (&task.route, task.sender) {
@@ -307,8 +294,8 @@ impl Router {
                 Some((term, reader)) => (to, Route::Read { term, after, reader }, Some(term)),
                 None => (to, Route::Final { term: term.unwrap_or_default(), after }, term),
             },
-            Choice::Home(to) if task.call.barrier.is_some() => (to, Route::barrier(after, cx.version), None),
-            Choice::Home(to) => (to, Route::home(after, cx.version), None),
+            Choice::Home(to) if task.call.barrier.is_some() => (to, Route::barrier(after), None),
+            Choice::Home(to) => (to, Route::home(after), None),
         };
         self.send(number, to, route, term.zip(replica.map(|replica| replica.store().skips())), cx);
     }

@@ -53,7 +53,7 @@ use crate::model::fault::NodeFacts;
 use crate::model::members::Ring;
 use crate::model::position::NodeId;
 use crate::model::settings::{Limits, Settings};
-use crate::model::version::{Negotiation, Version};
+use crate::model::version::Negotiation;
 use crate::replica::Replica;
 use crate::storage::record::FilePiece;
 use crate::transport::peers::REPORT_PERIOD;
@@ -107,11 +107,6 @@ impl Writer {
 
     pub fn id(&self) -> NodeId {
         self.cx.id
-    }
-
-    /// Returns the version that the cluster uses.
-    pub fn version(&self) -> Version {
-        self.cx.version
     }
 
     pub fn set_time(&mut self, now: Moment, wall_micros: u64) {

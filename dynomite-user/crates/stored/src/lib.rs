@@ -2,6 +2,7 @@
 //! The crate is pure: its callers read and write the files.
 
 pub mod join;
+pub mod log;
 pub mod manifest;
 pub mod options;
 pub mod plan;

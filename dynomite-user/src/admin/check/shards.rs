@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use dynomite_log::Version;
-
 use super::{Findings, advice};
 use crate::admin::status::MemberRow;
 
@@ -22,7 +20,7 @@ fn count_unmerged(members: &[MemberRow]) -> Option<u64> {
     for member in members {
         let figures = &member.report.as_ref()?.figures;
         let log = figures.log.as_ref()?;
-        let may_merge = log.enabled && log.version >= Version::SHARD_MERGES.number().into() && !figures.holds_shards;
+        let may_merge = log.enabled && !figures.holds_shards;
         if !may_merge || !racks.insert((&member.datacenter, &member.rack)) {
             return None;
         }
@@ -37,10 +35,10 @@ mod tests {
     use crate::admin::api::LogStatus;
     use crate::admin::status::NodeReport;
 
-    fn count(racks: [&str; 3], shards: u64, version: u64) -> Option<u64> {
+    fn count(racks: [&str; 3], shards: u64) -> Option<u64> {
         count_unmerged(&racks.map(|rack| {
             let mut report = NodeReport::default();
-            report.figures.log = Some(LogStatus { enabled: true, version, ..LogStatus::default() });
+            report.figures.log = Some(LogStatus { enabled: true, ..LogStatus::default() });
             report.figures.shards = shards;
             MemberRow { rack: rack.into(), report: Some(report), ..MemberRow::default() }
         }))
@@ -48,9 +46,8 @@ mod tests {
 
     #[test]
     fn only_racks_of_one_node_should_have_one_shard() {
-        assert_eq!(count(["a", "b", "c"], 2, 9), Some(2));
-        assert_eq!(count(["a", "b", "c"], 1, 9), None);
-        assert_eq!(count(["a", "a", "c"], 2, 9), None);
-        assert_eq!(count(["a", "b", "c"], 2, 8), None);
+        assert_eq!(count(["a", "b", "c"], 2), Some(2));
+        assert_eq!(count(["a", "b", "c"], 1), None);
+        assert_eq!(count(["a", "a", "c"], 2), None);
     }
 }

@@ -1,7 +1,5 @@
 //! The last step of a rebalance: each member merges its shards that have the same owners.
 
-use dynomite_log::Version;
-
 use super::{Run, log_of};
 use crate::admin::api;
 use crate::admin::status::MemberRow;
@@ -12,11 +10,6 @@ const ORDERS_MAX: usize = 6;
 impl Run<'_> {
     pub async fn merge_shards(&mut self, members: &[MemberRow], mut tell: impl FnMut(&str)) -> Result<(), String> {
         if !members.iter().all(|member| log_of(member).is_some_and(|log| log.enabled)) {
-            return Ok(());
-        }
-        if members.iter().filter_map(log_of).any(|log| log.version < Version::SHARD_MERGES.number().into()) {
-            self.progress.clear();
-            tell("Shards are not merged before all members run this release; then run `rebalance --apply`.");
             return Ok(());
         }
         for member in members {

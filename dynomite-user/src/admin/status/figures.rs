@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use dynomite_log::Version;
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -152,9 +151,7 @@ impl LogStatus {
         let [bytes, conflicts, images, keys_copied, keys_refused, keys_in_doubt] =
             ["bytes", "conflicts", "images", "keys_copied", "keys_refused", "keys_in_doubt"]
                 .map(|name| log[name].as_u64().unwrap_or(0));
-        // The first release with the log shows no version.
-        let [version, version_max] =
-            ["version", "version_max"].map(|name| log[name].as_u64().unwrap_or(Version::OLDEST.number().into()));
+        let [version, version_max] = ["version", "version_max"].map(|name| log[name].as_u64().unwrap_or(0));
         let clocks = log.as_object()?.iter().filter(|(name, _)| name.starts_with("clock_difference_seconds"));
         Some(LogStatus {
             clock_difference_seconds: clocks.filter_map(|(_, seconds)| seconds.as_u64()).max().unwrap_or(0),

@@ -6,8 +6,8 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use dynomite_base::lock;
+use dynomite_log::Value;
 use dynomite_log::call::{Call, Caller, Guard, Level, Submission};
-use dynomite_log::{Frames, Value};
 use dynomite_protocol::Database;
 use dynomite_protocol::resp::encode;
 use dynomite_replication::Conversation;
@@ -67,8 +67,7 @@ pub fn execute<'a, const WORDS: usize>(
     log.send(Command::Submit(vec![Submission::Call(caller, call, tokens)]));
     let outcome = answer.recv_timeout(2 * CALL_TIMEOUT).map_err(io::Error::other)?;
     let frames = outcome.map_err(|failure| io::Error::other(failure.text()))?.frames;
-    // A leader of an earlier release answers all guarded requests with one nil.
-    encode::array_head(Frames(&frames).count(), &mut replies);
+    encode::array_head(count, &mut replies);
     replies.extend_from_slice(&frames);
     // If only some shards fail, their requests get the error.
     let is_failure = |reply: &Value<'_>| matches!(reply, Value::Line(line) if ["-ERR Dynomite:", "-ERR Peer:", "-ERR Storage:"].iter().any(|start| line.starts_with(start.as_bytes())));

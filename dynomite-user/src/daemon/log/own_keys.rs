@@ -207,7 +207,7 @@ impl Merge {
         )?;
         let replies = Value::of(&replies);
         for (at, (name, _)) in timed.iter().enumerate() {
-            match replies.list().get(at).filter(|_| replies.list().len() == timed.len()) {
+            match replies.list().get(at) {
                 Some(Value::Line(WRITTEN_LATER)) => tracing::debug!("the cluster has written {} later", describe(name)),
                 Some(reply) if reply.integer().is_some() => {}
                 _ => unmerged.push(name),

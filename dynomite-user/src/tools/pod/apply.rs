@@ -189,8 +189,6 @@ mod tests {
     use std::net::TcpListener;
     use std::sync::mpsc::channel;
 
-    use dynomite_log::Version;
-
     use super::*;
     use crate::admin::api;
     use crate::admin::status::NodeReport;
@@ -209,8 +207,7 @@ mod tests {
         });
         let member = |rack: &str| {
             let mut report = NodeReport::default();
-            let version = Version::NEWEST.number().into();
-            report.figures.log = Some(api::LogStatus { enabled: true, version, ..api::LogStatus::default() });
+            report.figures.log = Some(api::LogStatus { enabled: true, ..api::LogStatus::default() });
             let (rack, host) = (rack.to_owned(), "127.0.0.1".to_owned());
             MemberRow { rack, host, tokens: vec![0], report: Some(report), ..MemberRow::default() }
         };

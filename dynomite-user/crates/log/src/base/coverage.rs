@@ -43,8 +43,6 @@ pub enum Branch {
     RecalledStamps,
     /// A flush of memcached is concurrent with writes of which the log knows nothing any more.
     LateFlushOfCache,
-    /// In the oldest version, a quorum write waits because the leader has not reported yet.
-    UnheardLeader,
     /// The only marker is gone, and the files of a former leader have an uncommitted decision of its own.
     OwnProposalWithoutMarker,
     /// An image is concurrent with entries of which the log knows nothing.

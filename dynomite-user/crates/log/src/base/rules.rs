@@ -59,8 +59,6 @@ pub enum Rule {
     Reader,
     /// That follower takes the reply only if it has voted in no later term since.
     LateReply,
-    /// The leader leaves out the confirmations only if the follower asks for that.
-    Requested,
     /// A read waits for the open decisions that write its keys.
     OpenKeys,
     /// A replica confirms nothing of a term before the one in which it has voted.

@@ -12,7 +12,6 @@ use dynomite_base::Moment;
 use crate::base::rules::Rule;
 use crate::model::clocks::DIFFERENCE_MAX;
 use crate::model::position::TIME_BITS;
-use crate::model::version::Version;
 use crate::transport::view::View;
 
 const ERA: u64 = 1 << TIME_BITS;
@@ -59,7 +58,6 @@ impl Stamps {
     pub fn renew_if_ahead(&mut self, view: &View) {
         let ahead = (self.last % ERA).saturating_sub(time(view));
         if ahead > AHEAD_MICROS_MAX
-            && view.version >= Version::HISTORIES
             && view.now.since(self.renewed_at) >= Duration::from_secs(self.era().into())
             && view.clocks.is_confirmed(&view.members)
             && let Some(start) = (self.last / ERA * ERA).checked_add(ERA).filter(|_| Rule::Era.holds())

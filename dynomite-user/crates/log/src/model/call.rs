@@ -11,7 +11,6 @@ use dynomite_ring::{PeerId, TokenSet};
 use serde::{Deserialize, Serialize};
 
 use crate::model::position::Vector;
-use crate::model::version::Version;
 
 /// The reply to a blocking command whose wait ends with the log. The command has taken nothing.
 pub const ENDED: &[u8] = b"-ERR Dynomite: the cluster has changed to plain replication; send the command again\r\n";
@@ -161,7 +160,7 @@ pub struct Guard {
     pub(crate) expires: Option<u64>,
 }
 
-/// No table of `Watches` has this id, so the guard fails at a replica of an earlier release.
+/// No table of `Watches` has this id.
 const DELETIONS: u64 = u64::MAX;
 
 impl Guard {
@@ -174,7 +173,7 @@ impl Guard {
         (self.table == DELETIONS).then_some(self.since)
     }
 
-    /// Returns true if the key was not written between two WATCHes. Earlier releases give no two guards the same version.
+    /// Returns true if the key was not written between two WATCHes.
     pub fn has_version_of(&self, other: &Guard) -> bool {
         (self.table, self.since, &self.key) == (other.table, other.since, &other.key)
     }
@@ -188,8 +187,7 @@ impl Guard {
 pub struct Replies {
     /// One reply in RESP for each request. See `memcached::reply_for_client`.
     ///
-    /// If the cluster has several shards, the PUBLISH commands of the call's scripts follow the last reply. Earlier releases
-    /// ignore them.
+    /// If the cluster has several shards, the PUBLISH commands of the call's scripts follow the last reply.
     pub frames: Bytes,
     pub guards: Vec<Guard>,
     /// The datastore of the client's node lacks these writes until a barrier at `Level::One` has ended.
@@ -241,7 +239,7 @@ pub enum Failure {
     /// The call was not executed, because it has waited in a replica's queue until its deadline.
     Lagging,
     /// The call was not executed, because the requests of one client would have delayed or failed those of the others. Its
-    /// worker sends a call for each client instead. Since version 9.
+    /// worker sends a call for each client instead.
     Unshared,
 }
 
@@ -254,19 +252,6 @@ impl Failure {
     /// may be lost for good.
     pub(crate) fn is_transient(self) -> bool {
         self.is_not_executed() && !matches!(self, Failure::NoDatabase | Failure::KeyRefused | Failure::DatastoreUnfit)
-    }
-
-    /// Returns the nearest failure that the messages of this version have.
-    pub(crate) fn in_version(self, version: Version) -> Failure {
-        let is_newer = matches!(
-            self,
-            Failure::SlowLinks
-                | Failure::NoDatastore
-                | Failure::BatchRefused
-                | Failure::DatastoreUnfit
-                | Failure::Lagging
-        );
-        if is_newer && version < Version::HISTORIES { Failure::NoReplica } else { self }
     }
 
     /// Returns a failure that leaves open whether the call was executed.

@@ -62,11 +62,11 @@ pub enum Kind {
     FieldProbe,
     /// The next effects belong to the database whose number is the probe. It has no command, and `Effects` does not return it.
     Select,
-    /// HSET or `ZADD XX` of one element, with the value that the origin had after the entry's `seen`. Since version 8.
+    /// HSET or `ZADD XX` of one element, with the value that the origin had after the entry's `seen`.
     ElementImage,
-    /// PEXPIRETIME of a key that the next `Derived` reads, with the origin's reply as its probe. Since version 8.
+    /// PEXPIRETIME of a key that the next `Derived` reads, with the origin's reply as its probe.
     Source,
-    /// A command that overwrites its key with a value that it computes from other keys. Since version 8.
+    /// A command that overwrites its key with a value that it computes from other keys.
     Derived,
 }
 

@@ -20,10 +20,10 @@ pub struct Marker {
     pub is_sealed: bool,
     pub applied: Vector,
     pub executed: Option<Executed>,
-    /// It follows the other fields, where the first release with the log ignores it.
+    /// It follows the other fields. `None`: no replica has written the marker, or the bytes end before it.
     #[serde(skip)]
     pub author: Option<Author>,
-    /// The greatest stamp of a replica that has stopped in order. It follows the author, where release 0.3.0 ignores it.
+    /// The greatest stamp of a replica that has stopped in order. It follows the author.
     #[serde(skip)]
     pub last_stamp: Option<u64>,
 }
@@ -56,8 +56,8 @@ pub struct Author {
 pub struct FlushNote {
     /// The datastore's count of flushes. `None`: it does not tell.
     pub count: Option<u64>,
-    /// The largest database, and the number of binary digits of its size, which seldom changes. Only release 0.3.0 reads it.
-    pub largest: (u8, u8),
+    /// No reader uses these bytes. They keep the next field at its stored position.
+    pub reserved: [u8; 2],
     /// A flush has been noticed, and is not compared with the other replicas yet.
     pub is_suspect: bool,
 }

@@ -54,7 +54,7 @@ pub struct Settings {
     pub host: Option<String>,
     /// The histories of the log that this process had before a time of plain replication, from `Writer::histories`.
     pub parents: Vec<(TokenSet, Vector)>,
-    /// The newest version that the writer reads. Only tests lower it.
+    /// The newest version that the writer reads. Only tests change it.
     pub version_max: Version,
 }
 

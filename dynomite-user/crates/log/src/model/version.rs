@@ -4,8 +4,8 @@
 //! The first message on each link is an `Announcement`, which is repeated when it changes. A node has links to its whole rack
 //! and to a replica in every other rack. So each node speaks for its rack, and hears of all members.
 //!
-//! To add a form, raise `Version::NEWEST`, append a variant to `Message`, `Record` or `Kind`, and name its version in `since`.
-//! Existing variants never change.
+//! To add a form, raise `Version::NEWEST`, append a variant to `Message`, `Record` or `Kind`, and use it only if `View::version`
+//! has reached that version. Existing variants never change.
 
 use std::time::Duration;
 
@@ -23,21 +23,12 @@ const SETTLING_TIME: Duration = Duration::from_secs(1);
 pub struct Version(u8);
 
 impl Version {
-    /// Every log begins with this version. A node that announces nothing reads no other one.
-    pub const OLDEST: Version = Version(7);
-    /// Reports name the history of a replica, and votes and calls name the entries that they depend on.
-    pub const HISTORIES: Version = Version(8);
-    /// Clients share calls, appends quote calls, and reports say whether a replica has readers.
-    pub const SHARED_CALLS: Version = Version(9);
-    /// Shards with the same owners can merge.
-    pub const SHARD_MERGES: Version = Version(9);
-    /// A node announces a large value before it falls silent over it.
-    pub const PATIENCE: Version = Version(9);
-    /// A barrier at another node names the entries that it follows.
-    pub const BARRIER_AFTER: Version = Version(9);
-    /// A node offers a large call before it sends that call.
-    pub const OFFERS: Version = Version(9);
-    pub const NEWEST: Version = Version::SHARED_CALLS;
+    /// Every log begins with this version, and every member must read it.
+    pub const OLDEST: Version = Version(9);
+    pub const NEWEST: Version = Version(9);
+    /// Stands for the next release in the tests of an upgrade. It has the same forms.
+    #[cfg(any(test, feature = "testing"))]
+    pub const NEXT: Version = Version(Version::NEWEST.0 + 1);
 
     pub const fn number(self) -> u8 {
         self.0
@@ -50,7 +41,7 @@ impl Version {
 
     /// Returns the version whose files have this number. `None`: a newer release has written them.
     pub(crate) fn with_files(number: u8) -> Option<Version> {
-        Some(Version(number.checked_add(4)?).max(Version::OLDEST)).filter(|version| *version <= Version::NEWEST)
+        Some(Version(number.checked_add(4)?)).filter(|version| (Version::OLDEST..=Version::NEWEST).contains(version))
     }
 }
 
@@ -75,7 +66,8 @@ pub struct Announcement {
 
 #[derive(Default)]
 struct Link {
-    heard: Announcement,
+    /// `None`: the other end has announced nothing yet.
+    heard: Option<Announcement>,
     told: Option<Announcement>,
 }
 
@@ -83,7 +75,7 @@ struct Link {
 struct Agreement {
     since: Moment,
     /// The last announcements on the links that are lost since then. Without them, a member that stops now would keep the
-    /// cluster at the old version for its whole outage, and the oldest version cannot merge after a long one.
+    /// cluster at the old version for its whole outage.
     absent: SortedMap<NodeId, Announcement>,
 }
 
@@ -120,15 +112,15 @@ impl Negotiation {
     }
 
     pub fn on_link_lost(&mut self, id: NodeId) {
-        if let Some(link) = self.links.remove(&id)
+        if let Some(Link { heard: Some(heard), .. }) = self.links.remove(&id)
             && let Some(agreement) = &mut self.agreement
         {
-            agreement.absent.insert(id, link.heard);
+            agreement.absent.insert(id, heard);
         }
     }
 
     pub fn on_announcement(&mut self, from: NodeId, heard: Announcement) {
-        self.links.get_or_default(from).heard = heard;
+        self.links.get_or_default(from).heard = Some(heard);
         self.adopt(heard.uses);
     }
 
@@ -141,15 +133,12 @@ impl Negotiation {
 
     /// Returns true if both ends of a link read what the other one may send. Otherwise the link counts as dead.
     pub fn understands(&self, id: NodeId) -> bool {
-        let heard = self.links.get(&id).map_or_default(|link| link.heard);
-        heard.reads >= self.uses && heard.uses <= self.reads
+        let heard = self.links.get(&id).and_then(|link| link.heard);
+        heard.is_some_and(|heard| heard.reads >= self.uses && heard.uses <= self.reads)
     }
 
     /// Raises the version if the cluster is ready. Returns the announcements that are due.
     pub fn advance(&mut self, own: NodeId, ring: &Ring, now: Moment) -> Vec<(NodeId, Announcement)> {
-        if self.reads == Version::OLDEST {
-            return Vec::new();
-        }
         let (ready, rack_ready) =
             if self.uses < self.reads { self.agree(own, ring, now) } else { (self.uses, self.uses) };
         let news = Announcement { reads: self.reads, uses: self.uses, ready, rack_ready, members: ring.fingerprint() };
@@ -160,7 +149,7 @@ impl Negotiation {
     /// Returns the versions for which this node and its rack are ready.
     fn agree(&mut self, own: NodeId, ring: &Ring, now: Moment) -> (Version, Version) {
         // A link to a node outside the ring is that of a replaced process, or of a node that this one has yet to learn of.
-        let linked = self.links.values().map(|link| link.heard.reads);
+        let linked = self.links.values().map(|link| link.heard.unwrap_or_default().reads);
         let ready = if self.has_predecessor { self.uses } else { linked.fold(self.reads, Version::min) };
         let heard = |id: &NodeId| self.last_heard(*id).filter(|one| one.members == ring.fingerprint());
         let neighbours = ring.rack().iter().filter(|id| **id != own);
@@ -168,7 +157,7 @@ impl Negotiation {
         let of_rack =
             |rack: &[NodeId]| rack.iter().filter_map(heard).map(|one| one.rack_ready).max().unwrap_or_default();
         let agreed = ring.racks().filter(|rack| !rack.contains(&own)).map(of_rack).fold(rack_ready, Version::min);
-        // A node that knows no other member may yet meet a cluster of an earlier release.
+        // A node that knows no other member may yet meet a cluster that uses the older version.
         let is_agreed = agreed > self.uses && ring.has(own) && ring.racks().flatten().nth(1).is_some();
         match &self.agreement {
             _ if !is_agreed => self.agreement = None,
@@ -184,7 +173,7 @@ impl Negotiation {
 
     fn last_heard(&self, id: NodeId) -> Option<Announcement> {
         match self.links.get(&id) {
-            Some(link) => Some(link.heard),
+            Some(link) => link.heard,
             None => self.agreement.as_ref()?.absent.get(&id).copied(),
         }
     }
@@ -217,7 +206,7 @@ mod tests {
         change: impl FnOnce(&mut [(Negotiation, Ring)]),
         event: impl Fn(&mut [(Negotiation, Ring)]),
     ) -> [u8; 4] {
-        let mut nodes = [0, 1, 2, 3].map(|at| (Negotiation::new(Version::NEWEST), ring_at(at, &[0, 1, 2, 3])));
+        let mut nodes = [0, 1, 2, 3].map(|at| (Negotiation::new(Version::NEXT), ring_at(at, &[0, 1, 2, 3])));
         change(&mut nodes);
         for (one, other) in links.iter().flat_map(|(one, other)| [(*one, *other), (*other, *one)]) {
             nodes[one].0.on_link(NodeId(other as u64));
@@ -236,21 +225,21 @@ mod tests {
 
     #[test]
     fn a_cluster_raises_its_version_only_when_every_member_is_ready() {
-        assert_eq!(check(&LINKS, |_| {}), [9; 4]);
-        assert_eq!(check(&LINKS, |nodes| nodes[3].0 = Negotiation::new(Version::OLDEST)), [7; 4]);
-        assert_eq!(check(&LINKS, |nodes| nodes[3].0.set_predecessor(true)), [7; 4]);
-        assert_eq!(check(&[(0, 1), (0, 2)], |_| {}), [7; 4]);
+        assert_eq!(check(&LINKS, |_| {}), [10; 4]);
+        assert_eq!(check(&LINKS, |nodes| nodes[3].0 = Negotiation::new(Version::OLDEST)), [9; 4]);
+        assert_eq!(check(&LINKS, |nodes| nodes[3].0.set_predecessor(true)), [9; 4]);
+        assert_eq!(check(&[(0, 1), (0, 2)], |_| {}), [9; 4]);
     }
 
     #[test]
-    fn a_ready_member_that_stops_does_not_hold_the_version_back_but_an_earlier_release_does() {
+    fn a_ready_member_that_stops_does_not_hold_the_version_back_but_one_that_cannot_read_it_does() {
         let stop = |nodes: &mut [(Negotiation, Ring)]| {
             nodes[3].0 = Negotiation::new(Version::OLDEST);
             for at in [1, 2] {
                 nodes[at].0.on_link_lost(NodeId(3));
             }
         };
-        assert_eq!(check_with_event(&LINKS, |_| {}, stop), [9, 9, 9, 7]);
+        assert_eq!(check_with_event(&LINKS, |_| {}, stop), [10, 10, 10, 9]);
         // Node 0 has no link to the returning node, and hears of it only through node 2.
         let downgrade = |nodes: &mut [(Negotiation, Ring)]| {
             stop(nodes);
@@ -258,33 +247,47 @@ mod tests {
                 nodes[at].0.on_link(NodeId(3));
             }
         };
-        assert_eq!(check_with_event(&LINKS, |_| {}, downgrade), [7; 4]);
+        assert_eq!(check_with_event(&LINKS, |_| {}, downgrade), [9; 4]);
     }
 
     #[test]
     fn nodes_that_do_not_know_all_members_raise_nothing() {
-        assert_eq!(check(&[(0, 1), (0, 2)], |nodes| nodes[0].1 = ring_at(0, &[1, 2])), [7; 4]);
-        assert_eq!(check(&[], |nodes| nodes[0].1 = ring_at(0, &[])), [7; 4]);
+        assert_eq!(check(&[(0, 1), (0, 2)], |nodes| nodes[0].1 = ring_at(0, &[1, 2])), [9; 4]);
+        assert_eq!(check(&[], |nodes| nodes[0].1 = ring_at(0, &[])), [9; 4]);
     }
 
     #[test]
     fn a_version_in_use_spreads_and_excludes_a_node_that_cannot_read_it() {
         let change = |nodes: &mut [(Negotiation, Ring)]| {
-            nodes[0].0.adopt(Version::NEWEST);
+            nodes[0].0.adopt(Version::NEXT);
             nodes[3].0 = Negotiation::new(Version::OLDEST);
         };
-        assert_eq!(check(&LINKS, change), [9, 9, 9, 7]);
-        let mut node = Negotiation::new(Version::NEWEST);
+        assert_eq!(check(&LINKS, change), [10, 10, 10, 9]);
+    }
+
+    #[test]
+    fn a_link_counts_if_each_end_reads_the_version_of_the_other_one() {
+        let understands = |versions: Option<(u8, u8)>| {
+            let mut node = Negotiation::new(Version::NEWEST);
+            node.on_link(NodeId(1));
+            if let Some((reads, uses)) = versions {
+                let (reads, uses) = (Version(reads), Version(uses));
+                node.on_announcement(NodeId(1), Announcement { reads, uses, ..Announcement::default() });
+            }
+            assert_eq!(node.in_use(), Version::NEWEST);
+            node.understands(NodeId(1))
+        };
+        assert_eq!([(9, 7), (9, 9), (10, 9)].map(Some).map(understands), [true; 3]);
+        assert_eq!([None, Some((8, 7)), Some((8, 8)), Some((10, 10))].map(understands), [false; 4]);
+    }
+
+    #[test]
+    fn each_link_is_told_at_once_that_the_log_uses_version_9() {
+        let (mut node, ring) = (Negotiation::new(Version::NEWEST), ring_at(0, &[]));
         node.on_link(NodeId(1));
-        assert!(node.understands(NodeId(1)));
-        node.adopt(Version::NEWEST);
-        assert!(!node.understands(NodeId(1)));
-        node.on_announcement(NodeId(1), Announcement { reads: Version(10), ..Announcement::default() });
-        assert!(node.understands(NodeId(1)));
-        node.on_announcement(
-            NodeId(1),
-            Announcement { reads: Version(10), uses: Version(10), ..Announcement::default() },
-        );
-        assert_eq!((node.understands(NodeId(1)), node.in_use()), (false, Version::NEWEST));
+        let [(_, announcement)] = node.advance(NodeId(0), &ring, Moment(0))[..] else { panic!("no announcement") };
+        let mut bytes = Vec::new();
+        crate::base::encoding::write_value(&announcement, &mut bytes);
+        assert_eq!(bytes[..4], [9; 4]);
     }
 }

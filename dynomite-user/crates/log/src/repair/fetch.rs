@@ -17,7 +17,6 @@ use crate::model::entry::Entry;
 use crate::model::fault::Fault;
 use crate::model::position::{NodeId, Vector};
 use crate::model::trouble::Trouble;
-use crate::model::version::Version;
 use crate::state::ReplicaState;
 use crate::storage::stale::Staleness;
 use crate::transport::feed::Feed;
@@ -191,8 +190,7 @@ impl Repair {
         };
         for source in self.fetcher.sources(state.election.leader(cx), cx) {
             let is_near = cx.is_near(source);
-            let is_long = !is_near && cx.version >= Version::HISTORIES;
-            let count = if is_long { self.portion_keys.max(8) } else { self.keys_per_batch() };
+            let count = if is_near { self.keys_per_batch() } else { self.portion_keys.max(8) };
             let wanted =
                 self.queue.iter().filter(|(_, repair)| repair.may_ask(source, cx.now) && is_due(repair, is_near));
             let keys: Vec<Bytes> = wanted.map(|(key, _)| key.clone()).take(count.min(rate as usize)).collect();

@@ -16,7 +16,6 @@ use crate::model::effect::{Effect, Kind};
 use crate::model::entry::Entry;
 use crate::model::position::{NodeId, Vector};
 use crate::model::trouble::Trouble;
-use crate::model::version::Version;
 use crate::storage::record::{Frame, Record, RecordedKey};
 use crate::storage::stale::{Saved, StaleKeys, Staleness};
 
@@ -167,9 +166,6 @@ impl Queue {
 
     /// Only one field or member of a key may differ.
     pub fn suspect_element(&mut self, key: &[u8], element: &Element, cx: &mut Context) {
-        if cx.version < Version::HISTORIES {
-            return self.suspect(key, Cause::Conflict, cx);
-        }
         let is_new = !self.keys.contains_key(key);
         if is_new {
             self.suspect(key, Cause::Conflict, cx);

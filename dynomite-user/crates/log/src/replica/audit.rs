@@ -35,7 +35,6 @@ use crate::datastore::eviction::Eviction;
 use crate::model::effect::{ABSENT, integer};
 use crate::model::key_counts::{Class, KeyCounts, MISSING_MIN, OwnCount, scale};
 use crate::model::position::NodeId;
-use crate::model::version::Version;
 use crate::repair::queue::Queue;
 use crate::repair::resync::ResyncCause;
 use crate::repair::serve::Server;
@@ -156,11 +155,9 @@ impl Audit {
         self.flushes.is_urgent()
             && Rule::FlushedSource.holds()
             && view.reachable().any(|(_, report)| {
-                let Content::Partial { keys: keys @ 1.., .. } = report.content else { return false };
-                // A new log begins with the oldest version, whose reports have only the datastore's unscaled total.
-                let has_counts = report.history.clock.is_some();
-                let theirs = if has_counts { report.history.keys.total() } else { scale(keys, &view.ring.own) };
-                report.history.set_aside.is_none() && own.total() < theirs.div_ceil(2)
+                matches!(report.content, Content::Partial { keys: 1.., .. })
+                    && report.history.set_aside.is_none()
+                    && own.total() < report.history.keys.total().div_ceil(2)
             })
     }
 
@@ -280,7 +277,7 @@ impl Audit {
     /// Returns true if a lack of keys would be a fault.
     pub fn is_audited(&self, phase: &Phase, view: &View) -> bool {
         let is_complete = phase.is_whole() && view.members.is_owner(view.id) && self.evicted.is_some();
-        self.counts.is_some() && is_complete && view.version >= Version::HISTORIES && Rule::Audit.holds()
+        self.counts.is_some() && is_complete && Rule::Audit.holds()
     }
 
     fn release_scans(&mut self, server: &mut Server, view: &View) {
@@ -393,10 +390,7 @@ impl Audit {
 
     /// Returns true if a rebuild from this source deletes most keys of this datastore.
     pub fn has_far_more_keys_than(&self, source: NodeId, view: &View) -> bool {
-        // The reports of the oldest version have no clock and no counts.
-        let Some(report) = view.peers.last_report(source).filter(|one| one.history.clock.is_some()) else {
-            return false;
-        };
+        let Some(report) = view.peers.last_report(source) else { return false };
         let own = self.counts().total();
         // A source that has not reached its datastore since its start reports no keys.
         view.peers.follows_log(source, view.now) && own >= MISSING_MIN && report.history.keys.total() < own / 2

@@ -16,7 +16,6 @@ use crate::context::Context;
 use crate::merge::reduced::Saved;
 use crate::model::entry::Entry;
 use crate::model::position::{NodeId, Origin, Vector};
-use crate::model::version::Version;
 use crate::repair::resync::ResyncCause;
 use crate::state::ReplicaState;
 use crate::storage::recall::room_for_recall;
@@ -119,7 +118,7 @@ impl Streams {
             available.join(&report.logged.filtered(|origin, _| self.forgotten.contains(&origin)));
         }
         // A process may have started with a wrong clock.
-        let knows_clock = |id| id == view.id || view.clocks.has_sample(id) || view.version < Version::HISTORIES;
+        let knows_clock = |id| id == view.id || view.clocks.has_sample(id);
         let knows_clocks = view.members.group().all(|id| knows_clock(id) || view.peers.report(id, view.now).is_none());
         let has_waited =
             near().chain(remote()).all(|report| report.is_some()) || view.now.since(*since) >= REPORTS_TIMEOUT;

@@ -14,7 +14,6 @@ use super::remote::REPEAT_AFTER;
 use super::task::Task;
 use crate::context::Context;
 use crate::model::position::NodeId;
-use crate::model::version::Version;
 use crate::transport::message::{Message, OfferStep};
 use crate::transport::view::View;
 
@@ -62,7 +61,6 @@ impl Task {
         self.call.frames.len() > view.settings.limits.calls / LARGE_DIVISOR
             // A blocking command would keep its room while it waits.
             && self.call.wait.is_none()
-            && view.version >= Version::OFFERS
             && self.offer.as_ref().is_none_or(|offer| offer.to != node || offer.repeats_at.is_some())
     }
 
@@ -80,9 +78,7 @@ impl Task {
 
     #[inline]
     pub(super) fn withdraw_offer(&self, number: u64, cx: &mut Context) {
-        if let Some(offer) = &self.offer
-            && cx.version >= Version::OFFERS
-        {
+        if let Some(offer) = &self.offer {
             cx.send_ahead(offer.to, Message::Offer { id: cx.process + number, step: OfferStep::Withdraw });
         }
     }
@@ -91,10 +87,6 @@ impl Task {
 impl Router {
     #[cold]
     pub(super) fn on_offer(&mut self, from: NodeId, id: u64, step: OfferStep, cx: &mut Context) {
-        // The sender may have reached that version first, and repeats its offer.
-        if cx.version < Version::OFFERS {
-            return;
-        }
         match step {
             OfferStep::Ask { bytes } => {
                 let offer = Received { from, id, bytes };

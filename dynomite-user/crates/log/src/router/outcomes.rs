@@ -77,7 +77,6 @@ impl Router {
                 cx.out.answers.push((caller, outcome));
             }
             Sender::Node(node, id) => {
-                let outcome = outcome.map_err(|failure| failure.in_version(cx.version));
                 self.reply(&task, (node, id), Message::Answer { id, outcome, applied }, cx);
             }
         }
@@ -131,9 +130,6 @@ impl Router {
             replica.on_remote_read(&task.call, replies, *to, cx);
         }
         let is_from_home = matches!(before, State::Sent { is_home: true, .. });
-        if let State::Sent { to, is_home: true, .. } = before {
-            self.acknowledged.on_answer(to, &applied, cx);
-        }
         if let Some(blocking) = &mut task.blocking {
             let goes_on = match &mut outcome {
                 Ok(replies) if is_from_home => {

@@ -85,7 +85,7 @@ impl Router {
         }
         self.sent.insert(id, number);
         cx.counts.calls_forwarded += 1;
-        cx.send(to, message.with_sharers(cx.version));
+        cx.send(to, message.with_sharers());
     }
 
     /// Returns the requests of a call that another node has not answered yet.
@@ -145,7 +145,7 @@ impl Router {
                 receipt.is_repetition = true;
             }
             (*hop, *at) = (next, cx.now);
-            cx.send(to, message.clone().with_sharers(cx.version));
+            cx.send(to, message.clone().with_sharers());
         }
     }
 

@@ -17,7 +17,6 @@ use crate::model::effect::Value;
 use crate::model::history;
 use crate::model::position::Vector;
 use crate::model::settings::Limits;
-use crate::model::version::Version;
 use crate::storage::ancestors::{Ancestor, Ancestors};
 use crate::storage::file_start::FileStart;
 use crate::transport::message::FileState;
@@ -225,8 +224,7 @@ impl Archive {
             let is_needed = !unsaved.includes(end) || !lacked.includes(end);
             let fits = size <= limit && self.files.len() - first < FILES_MAX;
             let is_kept = is_needed && fits || pinned.is_some_and(|pinned| !pinned.includes(end));
-            // The oldest version keeps only the files of the memory. A replica may lack those when the version rises.
-            if !is_kept || view.version < Version::HISTORIES && floor.includes(end) {
+            if !is_kept {
                 break;
             }
             first -= 1;

@@ -11,7 +11,6 @@ use crate::model::effect::{Effect, Kind};
 use crate::model::entry::Entry;
 use crate::model::history::Offer;
 use crate::model::position::{NodeId, Vector};
-use crate::model::version::Version;
 use crate::storage::archive::Archive;
 use crate::storage::store::Store;
 use crate::transport::view::View;
@@ -83,7 +82,7 @@ impl Log {
     /// Returns how much of their room the entries take that another replica lacks. The files count once the memory is too small.
     pub fn backlog_percent(&self, view: &View) -> u64 {
         let on_disk = view.share_of(view.settings.limits.disk);
-        let room = if self.archive.first_logged().is_some() && view.version >= Version::HISTORIES {
+        let room = if self.archive.first_logged().is_some() {
             on_disk.max(view.bytes_max as u64)
         } else {
             view.bytes_max as u64

@@ -28,7 +28,7 @@ use crate::storage::stale::{self, StaleKeys};
 pub use reader::FilePiece;
 pub(crate) use reader::Reader;
 
-/// The number of the format follows. Format 2 has one record in each frame, and is read like format 3.
+/// The number of the format follows.
 const HEADER_START: &str = "dynomite log ";
 
 /// Returns the first line of a file.
@@ -41,6 +41,7 @@ fn split_header(file: &[u8]) -> Result<Option<(Version, &[u8])>, NewerFormat> {
     let Some(rest) = file.strip_prefix(HEADER_START.as_bytes()) else { return Ok(None) };
     let Some(end) = rest.iter().position(|byte| *byte == b'\n') else { return Ok(None) };
     let number = str::from_utf8(&rest[..end]).ok().and_then(|number| number.parse().ok());
+    let number = number.map(dynomite_stored::log::format_to_read);
     Ok(Some((number.and_then(Version::with_files).ok_or(NewerFormat)?, &rest[end + 1..])))
 }
 
@@ -132,16 +133,6 @@ pub struct InheritedFile {
 }
 
 impl Record {
-    /// Returns the first version whose files have this record.
-    pub(crate) fn since(&self) -> Version {
-        match self {
-            Record::Parent(_) | Record::Files(_) | Record::Loss(..) => Version::HISTORIES,
-            Record::Reduced(_) | Record::Stale(_) | Record::Skip(_) => Version::HISTORIES,
-            Record::Ancestors(_) => Version::SHARD_MERGES,
-            _ => Version::OLDEST,
-        }
-    }
-
     /// Appends a frame with this record alone.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let mut frame = Frame::default();
@@ -365,7 +356,7 @@ impl Recovered {
 mod tests {
     use super::*;
 
-    const HEADER: &[u8] = b"dynomite log 3\n";
+    const HEADER: &[u8] = b"dynomite log 5\n";
 
     fn file() -> Vec<u8> {
         let mut file = HEADER.to_vec();
@@ -443,10 +434,15 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_version_2_is_read() {
-        let mut recovered = Recovered::default();
-        recovered.read(b"dynomite log 2\n\x05\x00\x00\x00\x06\x01\x6b\x01\x01\x32\xe6\xfc\xb1").unwrap();
-        assert_eq!((recovered.dirty[&b"k"[..]].trouble, recovered.is_damaged), (Trouble::Lacks, false));
+    fn a_file_of_each_format_is_read() {
+        for format in 2..=5 {
+            let (mut recovered, header) = (Recovered::default(), format!("{HEADER_START}{format}\n"));
+            recovered
+                .read(&[header.as_bytes(), b"\x05\x00\x00\x00\x06\x01\x6b\x01\x01\x32\xe6\xfc\xb1"].concat())
+                .unwrap();
+            assert_eq!((recovered.dirty[&b"k"[..]].trouble, recovered.is_damaged), (Trouble::Lacks, false));
+            assert_eq!(recovered.version, Version::OLDEST);
+        }
     }
 
     #[test]
@@ -456,6 +452,6 @@ mod tests {
         recovered.read(&file).unwrap();
         assert!(recovered.is_damaged && recovered.entries.is_empty());
         assert_eq!(Recovered::default().read(b"dynomite log 6\nrecords"), Err(NewerFormat));
-        assert_eq!([Version::OLDEST, Version::NEWEST].map(header), [HEADER, b"dynomite log 5\n"]);
+        assert_eq!(header(Version::NEWEST), HEADER);
     }
 }

@@ -22,13 +22,13 @@ use crate::model::fault::Fault;
 use crate::model::key_counts::{Class, KeyCounts};
 use crate::model::position::{NodeId, Origin, Vector};
 use crate::model::trouble::Trouble;
-use crate::model::version::{Announcement, Version};
+use crate::model::version::Announcement;
 pub(crate) use quote::{Quote, QuotingAppend};
 pub(crate) use report::{Content, FileState, Fitness, History, ReplicaReport, Report};
 pub(crate) use shard_merge::MergeNotice;
 pub use shard_merge::MergeStep;
 
-/// The id of a call whose sender waits for no answer. Earlier releases answer all the same, which the sender ignores.
+/// The id of a call whose sender waits for no answer.
 pub(crate) const UNANSWERED: u64 = 0;
 
 /// A message with the sender's hybrid logical clock.
@@ -41,7 +41,7 @@ pub struct Envelope {
     pub(crate) shard: u64,
     pub(crate) micros: u64,
     pub(crate) message: Message,
-    /// It follows the message, where a release without versions ignores it. A relay does not pass it on.
+    /// It follows the message on the link. A relay does not pass it on.
     #[serde(skip)]
     pub(crate) announcement: Option<Announcement>,
     /// It overtakes the backlog of its first link, whatever its message is.
@@ -51,6 +51,7 @@ pub struct Envelope {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Message {
+    /// The form of every report after `received`. On a link it is the report of a node that still uses version 7, and is dropped.
     Report(Box<Report>),
     /// Entries in causal order. `more`: they answer a `Fetch`, and the sender has further ones or not.
     Entries {
@@ -144,7 +145,7 @@ pub(crate) enum Message {
         step: WaitStep,
     },
 
-    /// Replaces `Report`.
+    /// `Report`, and its `ReplicaReport::history` and `Report::fault`.
     FullReport(Box<Report>, Option<Box<History>>, Option<Fault>),
     /// A vote that counts when the candidate has logged these entries.
     VoteAfter {
@@ -213,26 +214,6 @@ pub(crate) enum Message {
 }
 
 impl Message {
-    /// Returns the first version that has this message.
-    pub fn since(&self) -> Version {
-        match self {
-            Message::SharedCall { .. } | Message::QuotingAppend(_) | Message::UnwatchedReport(..) => {
-                Version::SHARED_CALLS
-            }
-            Message::ShardMerge(_) => Version::SHARD_MERGES,
-            Message::Patience(_) => Version::PATIENCE,
-            Message::Offer { .. } => Version::OFFERS,
-            Message::Call { route: Route::BarrierAfter(_), .. } => Version::BARRIER_AFTER,
-            Message::FullReport(..) | Message::VoteAfter { .. } => Version::HISTORIES,
-            Message::Call { route: Route::HomeAfter(_) | Route::Read { .. }, .. } => Version::HISTORIES,
-            Message::QuietAppend(_) | Message::WantLogged(_) | Message::Logged(_) => Version::HISTORIES,
-            Message::WantSample { .. } | Message::Sample(_) | Message::Accepted(_) => Version::HISTORIES,
-            Message::Piece(_) | Message::Heartbeat { .. } | Message::HeartbeatReply { .. } => Version::HISTORIES,
-            Message::WantPage { .. } | Message::Page(_) | Message::StampedImages { .. } => Version::HISTORIES,
-            _ => Version::OLDEST,
-        }
-    }
-
     /// Returns true if the message overtakes a link's backlog. The tokens of a shard precede all its messages, so they do, too.
     pub fn is_urgent(&self) -> bool {
         use Message::{Appended, HandOver, Heartbeat, HeartbeatReply, Patience, RequestVote, Shard, Vote, VoteAfter};
@@ -240,36 +221,30 @@ impl Message {
             || matches!(self, Heartbeat { .. } | HeartbeatReply { .. } | Appended(_) | Shard(_) | Patience(_))
     }
 
-    /// Returns the form in which this version sends a report.
-    pub fn report(mut report: Report, version: Version) -> Message {
-        if version >= Version::HISTORIES {
-            let history = report.replica.as_mut().map(|one| Box::new(std::mem::take(&mut one.history)));
-            let fault = report.fault.take();
-            if version >= Version::SHARED_CALLS && std::mem::take(&mut report.is_unwatched) {
-                return Message::UnwatchedReport(Box::new(report), history, fault);
-            }
-            return Message::FullReport(Box::new(report), history, fault);
+    /// Returns the form in which a report is sent.
+    pub fn report(mut report: Report) -> Message {
+        let history = report.replica.as_mut().map(|one| Box::new(std::mem::take(&mut one.history)));
+        let fault = report.fault.take();
+        match std::mem::take(&mut report.is_unwatched) {
+            true => Message::UnwatchedReport(Box::new(report), history, fault),
+            false => Message::FullReport(Box::new(report), history, fault),
         }
-        if report.fitness == Fitness::ReadOnly {
-            report.fitness = Fitness::Unable;
-        }
-        Message::Report(Box::new(report))
     }
 
-    /// Returns the form in which this version sends images, and other messages as they are.
-    pub fn with_stamps(self, version: Version) -> Message {
+    /// Returns the form in which images are sent, and other messages as they are.
+    pub fn with_stamps(self) -> Message {
         let Message::Images { id, images, taken } = self else { return self };
-        if version < Version::HISTORIES || images.iter().all(|image| image.ends_with == 0) {
+        if images.iter().all(|image| image.ends_with == 0) {
             return Message::Images { id, images, taken };
         }
         let stamps: Vec<u64> = images.iter().map(|image| image.ends_with).collect();
         Message::StampedImages { id, images: images.into_iter().zip(stamps).collect(), taken }
     }
 
-    /// Returns the form in which this version sends a call, and other messages as they are.
-    pub fn with_sharers(self, version: Version) -> Message {
+    /// Returns the form in which a call is sent, and other messages as they are.
+    pub fn with_sharers(self) -> Message {
         match self {
-            Message::Call { id, call, route, receipt } if call.sharers > 0 && version >= Version::SHARED_CALLS => {
+            Message::Call { id, call, route, receipt } if call.sharers > 0 => {
                 Message::SharedCall { id, sharers: call.sharers, call, route, receipt }
             }
             other => other,
@@ -289,7 +264,7 @@ impl Message {
         }
     }
 
-    /// Returns reports of any version as `Report`, images as `Images`, calls as `Call`, and other messages as they are.
+    /// Returns reports as `Report`, images as `Images`, calls as `Call`, and other messages as they are.
     pub fn received(self) -> Message {
         match self {
             Message::SharedCall { id, mut call, route, receipt, sharers } => {
@@ -384,12 +359,12 @@ pub(crate) enum Route {
 }
 
 impl Route {
-    pub fn home(after: Vector, version: Version) -> Route {
-        if after.is_empty() || version < Version::HISTORIES { Route::Home } else { Route::HomeAfter(after) }
+    pub fn home(after: Vector) -> Route {
+        if after.is_empty() { Route::Home } else { Route::HomeAfter(after) }
     }
 
-    pub fn barrier(after: Vector, version: Version) -> Route {
-        if after.is_empty() || version < Version::BARRIER_AFTER { Route::Barrier } else { Route::BarrierAfter(after) }
+    pub fn barrier(after: Vector) -> Route {
+        if after.is_empty() { Route::Barrier } else { Route::BarrierAfter(after) }
     }
 
     /// Returns the entries that the datastore must have before it executes the call.

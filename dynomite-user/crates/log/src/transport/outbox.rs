@@ -10,7 +10,6 @@ use dynomite_base::Moment;
 
 use crate::base::chain::Chain;
 use crate::model::settings::Limits;
-use crate::model::version::Version;
 use crate::transport::message::Envelope;
 
 /// A piece has the bytes that its link has carried in this time, within the limits below.
@@ -70,8 +69,8 @@ impl Outbox {
 
     /// Adds a message to the unsent bytes of the connection, or to the backlog.
     #[inline]
-    pub fn push(&mut self, envelope: &Envelope, version: Version, out: &mut Chain) {
-        if version < Version::HISTORIES || envelope.is_urgent || envelope.message.is_urgent() {
+    pub fn push(&mut self, envelope: &Envelope, out: &mut Chain) {
+        if envelope.is_urgent || envelope.message.is_urgent() {
             return envelope.write(out);
         }
         let is_first = self.backlog.is_empty();
@@ -126,22 +125,18 @@ mod tests {
     }
 
     #[test]
-    fn only_an_urgent_message_overtakes_and_only_in_a_version_with_pieces() {
+    fn only_an_urgent_message_overtakes() {
         let scan = |bytes| Message::Scan { id: 0, cursor: vec![7; bytes].into() };
         let (ordered, urgent) =
             ([1, 3 * PIECE_BYTES, 2, PIECE_BYTES].map(scan), Message::HandOver { term: Default::default() });
-        let send = |version| {
-            let (mut outbox, mut out) = (Outbox::default(), Chain::default());
-            for message in ordered.iter().chain([&urgent]) {
-                outbox.push(&Envelope::of_link(message.clone()), version, &mut out);
-            }
-            while outbox.next_piece(&mut out) {}
-            assert_eq!(outbox.bytes(), 0);
-            decode_all(&out.into_vec())
-        };
-        assert_eq!(send(Version::OLDEST), [&ordered[..], std::slice::from_ref(&urgent)].concat());
-        let sent = send(Version::HISTORIES);
-        assert_eq!(sent[..2], [ordered[0].clone(), urgent.clone()]);
+        let (mut outbox, mut out) = (Outbox::default(), Chain::default());
+        for message in ordered.iter().chain([&urgent]) {
+            outbox.push(&Envelope::of_link(message.clone()), &mut out);
+        }
+        while outbox.next_piece(&mut out) {}
+        assert_eq!(outbox.bytes(), 0);
+        let sent = decode_all(&out.into_vec());
+        assert_eq!(sent[..2], [ordered[0].clone(), urgent]);
         let piece = |one: &Message| if let Message::Piece(bytes) = one { bytes.to_vec() } else { panic!("{one:?}") };
         let pieces: Vec<Vec<u8>> = sent[2..].iter().map(piece).collect();
         assert!(pieces.iter().all(|piece| piece.len() <= PIECE_BYTES));

@@ -120,9 +120,7 @@ impl View {
     /// replica, because this datastore would give keys wrong deadlines, and find them expired too early or too late.
     pub fn defers_to_clock(&self) -> bool {
         let may_be_outvoted = || self.members.group().count() > 1 && self.members.replicas().count() > 2;
-        let has_deputy = || {
-            self.version >= Version::HISTORIES && self.members.group().any(|id| self.peers.follows_log(id, self.now))
-        };
+        let has_deputy = || self.members.group().any(|id| self.peers.follows_log(id, self.now));
         self.clocks.is_wrong() && self.has_right_clock_nearby()
             || self.clocks.is_doubted(self.now, has_deputy) && may_be_outvoted()
     }

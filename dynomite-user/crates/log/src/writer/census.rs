@@ -9,7 +9,6 @@ use dynomite_base::Moment;
 
 use crate::context::Context;
 use crate::model::position::{NodeId, Vector};
-use crate::model::version::Version;
 use crate::transport::message::Message;
 use crate::transport::peers::HEARD_FOR;
 use crate::transport::view::View;
@@ -28,7 +27,7 @@ fn has_reported(id: NodeId, entries: &Vector, view: &View) -> bool {
 
 pub fn ask(entries: &Vector, cx: &mut Context) {
     let lacking = cx.others().filter(|member| member.is_owner && !has_reported(member.id, entries, cx));
-    for id in lacking.filter(|_| cx.version >= Version::HISTORIES).map(|member| member.id).collect::<Vec<_>>() {
+    for id in lacking.map(|member| member.id).collect::<Vec<_>>() {
         cx.send(id, Message::WantLogged(entries.clone()));
     }
 }

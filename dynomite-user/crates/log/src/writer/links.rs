@@ -11,7 +11,6 @@ use super::Writer;
 use crate::base::rules::Rule;
 use crate::base::sorted_map::SortedMap;
 use crate::model::position::NodeId;
-use crate::model::version::Version;
 use crate::transport::message::{Ending, Envelope, InvalidMessage, Message, OfferStep};
 use crate::transport::outbox::Load;
 use crate::transport::patience::{self, Patience};
@@ -149,8 +148,7 @@ impl Writer {
         {
             self.links.announced = announced;
             self.extend_limits(extension);
-            let readers = self.links.ids().filter(|id| self.versions.understands(*id));
-            for id in readers.filter(|_| self.cx.version >= Version::PATIENCE) {
+            for id in self.links.ids().filter(|id| self.versions.understands(*id)) {
                 self.out.messages.push((id, self.cx.envelope(id, Message::Patience(extension.as_millis() as u32))));
             }
         }
@@ -202,6 +200,8 @@ impl Writer {
             Message::Shard(ranges) => self.links.learn(TokenSet::new(ranges)),
             Message::Ending(ending) => self.links.links.get_or_default(through).ending = ending,
             Message::Piece(_) => {}
+            // The sender has yet to read this node's announcement, and then reports again with its history.
+            Message::Report(_) => {}
             _ if !self.versions.understands(through) => {}
             Message::Accepted(micros) => self.on_accepted(micros),
             Message::Patience(millis) => self.extend_limits(Duration::from_millis(millis.into())),
@@ -262,7 +262,7 @@ impl Writer {
 
     pub(super) fn tell_acceptance(&mut self) {
         let micros = self.cx.accepted_micros;
-        if micros == 0 || self.cx.version < Version::HISTORIES {
+        if micros == 0 {
             return;
         }
         for (id, link) in self.links.links.iter_mut() {
@@ -287,5 +287,38 @@ impl Writer {
             link.told = ending;
             self.out.messages.push((*id, self.cx.envelope(*id, Message::Ending(ending))));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dynomite_ring::topology::sketch;
+
+    use super::*;
+    use crate::model::members::Ring;
+    use crate::model::settings::Settings;
+    use crate::transport::message::Report;
+
+    #[test]
+    fn a_report_without_a_history_is_dropped() {
+        let (own, peer) = (NodeId(1), NodeId(2));
+        let ring = Ring::new(&sketch("a/r1:0 a/r2:0"), true, |node| if &*node.rack == "r1" { own } else { peer });
+        let mut writer = Writer::new(Settings::default(), own, 0);
+        writer.set_ring(ring);
+        writer.open(Vec::new());
+        writer.on_link(peer);
+        writer.advance();
+        let shard = *writer.shards.keys().next().unwrap();
+        let envelope = |message| Envelope { from: peer, to: own, shard, ..Envelope::of_link(message) };
+        // The peer reads version 9, and still uses version 7.
+        let announcement = postcard::from_bytes(&[9, 7, 9, 7, 0]).ok();
+        writer.on_message(peer, Envelope { announcement, ..envelope(Message::Shard(Vec::new())) }).unwrap();
+        let report = Report { process: 5, number: 1, asks: true, ..Report::default() };
+        let mut is_heard_after = |message| {
+            writer.on_message(peer, envelope(message)).unwrap();
+            writer.shards.values().any(|one| one.cx.peers.asking(one.cx.now).any(|id| id == peer))
+        };
+        assert!(!is_heard_after(Message::Report(Box::new(report.clone()))));
+        assert!(is_heard_after(Message::report(report)));
     }
 }

@@ -431,7 +431,7 @@ impl Shard {
             fault: cx.fault,
             is_unwatched,
         };
-        let report = Message::report(report, cx.version);
+        let report = Message::report(report);
         if let Some(relay) = cx.peers.next_hop(to, cx.now).filter(|hop| *hop != to) {
             cx.send_through(relay, to, report.clone());
         }

@@ -18,7 +18,6 @@ use dynomite_ring::TokenSet;
 use super::{FileChange, Writer};
 use crate::context::status::Status;
 use crate::model::position::NodeId;
-use crate::model::version::Version;
 use crate::replica::Replica;
 use crate::storage::ancestors::Seal;
 use crate::storage::record::{InheritedFile, Recovered};
@@ -129,7 +128,7 @@ impl Writer {
     }
 
     fn begin_merge(&mut self, attempt: u64, tokens: &TokenSet) {
-        if self.merge.is_some() || self.cx.version < Version::SHARD_MERGES {
+        if self.merge.is_some() {
             return;
         }
         if self.partition.is_due || !self.parts_of(tokens).all(may_merge) {

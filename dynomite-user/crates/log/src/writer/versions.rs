@@ -28,7 +28,7 @@ impl Writer {
         let due = self.versions.advance(self.cx.id, &self.cx.ring, self.cx.now);
         self.follow_version();
         self.introduce_shards();
-        // Every release takes this message for one without meaning.
+        // An announcement follows a message, and this one has no meaning.
         let carrier = |to| self.cx.envelope(to, Message::Shard(Vec::new()));
         if !due.is_empty() {
             let first = due.into_iter().map(|(to, one)| (to, Envelope { announcement: Some(one), ..carrier(to) }));

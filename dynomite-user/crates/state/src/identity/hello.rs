@@ -61,7 +61,7 @@ pub enum Basis {
 const BASES: [(&str, Basis); 3] = [("guess", Basis::Guess), ("own", Basis::Own), ("cluster", Basis::Cluster)];
 
 /// The part of a `Hello` that does not change while a process runs.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeProfile {
     pub cluster_name: Option<String>,
     /// The values of these options, as in a configuration.
@@ -81,6 +81,29 @@ pub struct NodeProfile {
     /// It saves its `ClusterId`.
     pub has_directory: bool,
     pub has_seed_provider: bool,
+}
+
+impl NodeProfile {
+    /// Every log begins with this version, so a node has no link to a program that cannot read it.
+    pub const LOG_VERSION_MIN: u8 = 9;
+}
+
+impl Default for NodeProfile {
+    fn default() -> NodeProfile {
+        NodeProfile {
+            cluster_name: None,
+            hash: String::new(),
+            hash_tag: String::new(),
+            data_store: String::new(),
+            is_log_required: false,
+            log_version_max: NodeProfile::LOG_VERSION_MIN,
+            address: String::new(),
+            started: 0,
+            gossips: false,
+            has_directory: false,
+            has_seed_provider: false,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -183,7 +206,6 @@ impl Hello {
         };
         let log = ["required_log", "replicates"].iter().find_map(|name| value[name].as_str()?.strip_prefix(LOG_TEXT));
         let log_version = log.map_or(Some(0), |number| number.parse().ok())?;
-        let log_version_max = value["log_version_max"].as_u64().and_then(|number| number.try_into().ok());
         Some(Hello {
             log_version,
             profile: NodeProfile {
@@ -192,7 +214,7 @@ impl Hello {
                 hash_tag: text(&value["hash_tag"])?,
                 data_store: text(&value["data_store"])?,
                 is_log_required: value["required_log"].is_string(),
-                log_version_max: log_version_max.unwrap_or(log_version),
+                log_version_max: value["log_version_max"].as_u64()?.try_into().ok()?,
                 address: text(&value["address"])?,
                 started: value["started"].as_u64()?,
                 gossips: value["gossips"].as_bool()?,

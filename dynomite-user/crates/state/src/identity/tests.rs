@@ -88,6 +88,22 @@ fn every_option_and_the_place_are_compared() {
 }
 
 #[test]
+fn a_node_is_refused_for_the_versions_that_it_reads_and_not_for_an_older_one_in_use() {
+    for is_log_required in [false, true] {
+        let node = |ring, reads, uses| {
+            let process =
+                start(ring, |profile| (profile.is_log_required, profile.log_version_max) = (is_log_required, reads));
+            process.verifier.set_log_version(uses);
+            process
+        };
+        for (reads, expected) in [(9, Ok(())), (8, Err(MismatchKind::Option))] {
+            let (own, other) = (node("a=d/r:1 b=d/s:1", 9, 9), node("b=d/s:1 a=d/r:1", reads, 7));
+            assert_eq!([call(&own, &other), call(&other, &own)], [expected; 2], "{reads}, {is_log_required}");
+        }
+    }
+}
+
+#[test]
 fn with_gossip_a_member_may_have_new_tokens_but_not_those_of_another_one() {
     let gossiping = |ring| start(ring, |profile| profile.gossips = true);
     let check = |place, expected| assert_eq!(call(&gossiping("a=d/r:1 b=d/r:2 c=d/r:3"), &gossiping(place)), expected);

@@ -28,7 +28,7 @@ use super::hello::{Expectation, Hello, NodeProfile, PlaceCheck, Replicates};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MismatchKind {
     Cluster,
-    /// `hash`, `hash_tag`, `data_store` or `replication`.
+    /// `hash`, `hash_tag`, `data_store`, `replication`, or the version of the log.
     Option,
     Place,
     /// An operator has removed one of the two nodes.
@@ -98,6 +98,12 @@ pub(super) fn judge(caller: &Hello, expects: &Expectation, callee: &Hello) -> Re
     differs(MismatchKind::Option, "data_store", &ours.data_store, &theirs.data_store)?;
     differs(MismatchKind::Option, "hash", &ours.hash, &theirs.hash)?;
     differs(MismatchKind::Option, "hash_tag", &ours.hash_tag, &theirs.hash_tag)?;
+    for (one, at) in [(ours, &from), (theirs, &to)] {
+        if one.log_version_max < NodeProfile::LOG_VERSION_MIN {
+            let text = format!("{at} cannot read version {} of the log", NodeProfile::LOG_VERSION_MIN);
+            return refuse(MismatchKind::Option, format!("{text}: upgrade that node"));
+        }
+    }
     let replication = |one: &Hello| match (one.profile.is_log_required, &one.replicates) {
         (true, _) | (false, Replicates::Log) => Some("log"),
         (false, Replicates::Plain | Replicates::PlainForNow) => Some("plain"),

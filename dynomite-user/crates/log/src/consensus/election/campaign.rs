@@ -9,7 +9,6 @@ use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::model::entry::{Base, Term, Voter};
 use crate::model::position::{GENERATION, NodeId, Origin, Vector};
-use crate::model::version::Version;
 use crate::storage::store::Store;
 use crate::transport::message::Message;
 use crate::transport::view::{LAST_RESORT, View};
@@ -93,8 +92,7 @@ impl Election {
             self.enter_term(term);
             (self.leader, self.campaigns_at) = (None, Some(cx.now + RETRY));
         }
-        let names_entries =
-            !is_pre_vote && !self.awaited.is_empty() && cx.version >= Version::HISTORIES && Rule::Awaited.holds();
+        let names_entries = !is_pre_vote && !self.awaited.is_empty() && Rule::Awaited.holds();
         let vote = match names_entries {
             true => Message::VoteAfter { term, origin: self.origin, entries: self.awaited.clone() },
             false => Message::Vote { term, is_pre_vote, origin: self.origin },

@@ -15,7 +15,6 @@ use crate::context::Context;
 use crate::model::entry::{Decision, Entry, Term, Voter};
 use crate::model::marker::Executed;
 use crate::model::position::{NodeId, Origin, Vector};
-use crate::model::version::Version;
 use crate::storage::store::Store;
 use crate::transport::message::{Append, Appended, Fitness, Message, Quote};
 use crate::transport::peers::REPORT_PERIOD;
@@ -220,11 +219,10 @@ impl Election {
     /// Returns true if the leader and the sender of a read are a majority, so that the read needs no round. A later leader needs the
     /// vote of one of them, and the sender checks its own when the reply comes.
     pub fn is_majority_with(&self, node: NodeId, reader: Option<Origin>, view: &View) -> bool {
-        let Role::Leader(own) = &self.role else { return false };
+        let Role::Leader(_) = &self.role else { return false };
         let voter = || self.voters().iter().find(|voter| voter.0 == node).map(|voter| voter.1);
         let reader = match reader {
             Some(_) if !Rule::Reader.holds() => voter(),
-            None if !Rule::Requested.holds() => own.followers.get(&node).map(|follower| follower.origin),
             reader => reader,
         };
         reader
@@ -379,11 +377,7 @@ impl Election {
                 cx.send_if_heard(id, Message::Entries { entries, more: None });
             }
             // The appends since the last heartbeat may wait in a backlog, in either direction.
-            if is_heartbeat
-                && follower.round < follower.sent.2
-                && cx.version >= Version::HISTORIES
-                && Rule::Heartbeat.holds()
-            {
+            if is_heartbeat && follower.round < follower.sent.2 && Rule::Heartbeat.holds() {
                 cx.send_if_heard(id, Message::Heartbeat { term: self.voted, round: own.round });
             }
             let previous = follower.begin_append(own.round, is_heartbeat);
@@ -401,8 +395,7 @@ impl Election {
                 previous: (previous, before.unwrap_or(self.base.term)),
                 entries: self.proposed.range(skipped..).cloned().collect(),
             };
-            let is_quiet =
-                demand == Demand::Delivered && commits_itself && !is_heartbeat && cx.version >= Version::HISTORIES;
+            let is_quiet = demand == Demand::Delivered && commits_itself && !is_heartbeat;
             let mut quotes = Vec::new();
             if !own.quotes.is_empty() {
                 quotes.extend(own.quotes.extract_if(.., |(to, _)| *to == id).map(|(_, quote)| quote));

@@ -12,7 +12,6 @@ use super::{Election, Role};
 use crate::context::Context;
 use crate::model::entry::Voter;
 use crate::model::position::NodeId;
-use crate::model::version::Version;
 use crate::storage::store::Store;
 use crate::transport::message::{Fitness, Message};
 use crate::transport::outbox::Load;
@@ -63,11 +62,9 @@ impl Election {
                     !report.history.has_stale_keys && store.waiting_since(&report.applied).is_none_or(is_recent)
                 })
         };
-        // In the oldest version all followers seem to be preferred.
-        let knows_ranks = view.version >= Version::HISTORIES || view.facts.avoids_lead;
         let rank = |id: &NodeId| view.peers.last_report(*id).map_or(u8::MAX, |report| report.history.lead_rank);
         let best = own.followers.iter().filter(is_current).map(|(id, _)| *id).min_by_key(rank);
-        let best = best.filter(|id| knows_ranks && rank(id) < view.lead_rank());
+        let best = best.filter(|id| rank(id) < view.lead_rank());
         let wait = if view.facts.avoids_lead { RETRY } else { SETTLING_TIME };
         let Role::Leader(own) = &mut self.role else { return };
         let Succession { preferred, is_preparing: false, .. } = &mut own.succession else { return };

@@ -23,8 +23,6 @@ pub use texts::{Target, is_missing};
 pub const FORBIDS: &str = "dyn_o_mite:forbidden keys";
 /// Such an argument for the position of this datacenter and the number of datacenters, as in `0/2`. It precedes `FORBIDS`.
 pub const DATACENTER: &str = "dyn_o_mite:datacenter";
-/// A last argument while the cluster's version has no derived effects. It precedes `DATACENTER`.
-pub const DUMPS: &str = "dyn_o_mite:dumps";
 /// The error of a script that has tried to use a forbidden key.
 const STOPPED: &str = "Dynomite: The script is stopped at a key that it has not declared, and that the leader lacks";
 const BEGIN: &[u8] = b"--[[dynomite]] ";
@@ -63,7 +61,6 @@ impl Recorder {
                 .replace("@LIST@", &settings.own_key("recording"))
                 .replace("@OWNERS@", owners::OWNERS)
                 .replace("@FORBIDS@", FORBIDS)
-                .replace("@DUMPS@", DUMPS)
                 .replace("@DATACENTER@", DATACENTER)
                 .replace("@STOPPED@", STOPPED)
                 .replace("@FORMS@", &forms::all())

@@ -33,7 +33,7 @@ pub struct Written {
     pub writers: Vector,
     kinds: u8,
     /// When an update has last begun a life of the key, in milliseconds, or 0 if none has. `None`: that is unknown, because
-    /// messages and the tables of earlier releases do not have it.
+    /// messages do not have it.
     #[serde(skip)]
     pub created_millis: Option<u64>,
     /// An update has created the key again after a deadline that these writes have set.
@@ -157,7 +157,7 @@ pub struct Streams(Vec<Origin>);
 
 type PackedStamp = (u64, usize);
 /// The stamps of the overwrite and of the deadline are left out if they are the last one. `created_millis` follows if it is
-/// known, and then `expiry` if `is_reborn` holds. Earlier releases ignore both.
+/// known, and then `expiry` if `is_reborn` holds.
 type Packed = (u8, PackedStamp, [Option<PackedStamp>; 2], Option<u64>, SmallVec<(usize, u64), 4>);
 
 impl Streams {

@@ -200,10 +200,9 @@ impl OutsideFlushes {
 
     /// Returns what the marker of a batch says.
     pub fn note(&self, check: &FlushCheck) -> FlushNote {
-        let digits = self.sizes.iter().map(|size| size.keys.bit_width() as u8);
         FlushNote {
             count: self.expected.map(|count| count.saturating_add(check.own)),
-            largest: (0..).zip(digits).max_by_key(|(_, digits)| *digits).filter(|_| check.own == 0).unwrap_or_default(),
+            reserved: [0; 2],
             is_suspect: self.is_urgent(),
         }
     }

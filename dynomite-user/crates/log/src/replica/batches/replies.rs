@@ -16,7 +16,6 @@ use crate::model::effect::{Effects, Value};
 use crate::model::entry::{Decision, Entry};
 use crate::model::marker::Executed;
 use crate::model::position::Origin;
-use crate::model::version::Version;
 use crate::repair::resync::ResyncCause;
 use crate::replica::audit::outside_flushes::OutsideFlush;
 use crate::replica::execute::eviction::on_marker_evicted;
@@ -280,8 +279,7 @@ impl Replica {
         };
         let calls = flight.jobs.iter().zip(answers).filter_map(call).collect();
         let decision = Some(Decision { term, voters: None, calls, is_awaited_everywhere });
-        let quotes =
-            if cx.version >= Version::SHARED_CALLS { quotes::find(&flight.jobs, &effects) } else { Vec::new() };
+        let quotes = quotes::find(&flight.jobs, &effects);
         self.state.election.propose(
             Entry { origin: stream, number, micros, shard, seen, decision, effects },
             &self.state.log,

@@ -110,7 +110,7 @@ impl HeldReplies {
             open = None;
         }
         match open {
-            None => cx.send(to, message.with_stamps(cx.version)),
+            None => cx.send(to, message.with_stamps()),
             decision => {
                 let release = Release::Message(to, message);
                 self.0.push_back(Held {
@@ -157,7 +157,7 @@ impl HeldReplies {
                     invariant!(state.log.logged().includes(&applied), "a reply contains only committed entries");
                     cx.events.push_back(Event::Done(task, Ok(replies), applied));
                 }
-                (Fate::Committed, Release::Message(to, message)) => cx.send(to, message.with_stamps(cx.version)),
+                (Fate::Committed, Release::Message(to, message)) => cx.send(to, message.with_stamps()),
                 (Fate::Void, Release::Message(to, Message::Images { id, images, .. })) => {
                     Branch::VoidInImage.record_if(|| true);
                     server.read_again(to, id, images, cx.now);

@@ -16,7 +16,6 @@ use crate::base::rules::{Rule, invariant};
 use crate::context::Context;
 use crate::model::marker::Marker;
 use crate::model::position::{GENERATION, NodeId, Origin, Vector};
-use crate::model::version::Version;
 use crate::repair::queue::Exit;
 use crate::replica::Replica;
 use crate::replica::cache::expects_direct_flushes;
@@ -312,8 +311,7 @@ impl Replica {
         let mut given_up = Vector::default();
         set_aside.chain(self.rivals.lasting(cx).map(|(_, report)| &report.logged)).for_each(|one| given_up.join(one));
         let is_set_aside = matches!(self.state.phase.stage(), Stage::SetAside(_));
-        let supersedes =
-            !given_up.is_empty() && cx.version >= Version::HISTORIES && (is_set_aside || self.state.phase.is_whole());
+        let supersedes = !given_up.is_empty() && (is_set_aside || self.state.phase.is_whole());
         if supersedes {
             self.state.identity.supersede(&given_up);
             cx.record(&Record::Parent(self.state.identity.parent().clone()));

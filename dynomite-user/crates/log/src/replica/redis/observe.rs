@@ -13,7 +13,6 @@ use crate::model::effect::forms::{After, Execution, Form, is_repeated_change, wr
 use crate::model::effect::{
     ABSENT, Head, Kind, UNPROBED, Value, consumers, derived, fields, integer, misses, unchanged,
 };
-use crate::model::version::Version;
 use crate::repair::key::Cause;
 use crate::repair::queue::Queue;
 
@@ -57,7 +56,7 @@ pub fn plan_command(request: &Request<'_>, form: Form, call: &Call, batch: &mut 
     if form.probes() {
         request.keys().for_each(|key| batch.push_words(&[b"PEXPIRETIME", key]));
     }
-    let may_derive = matches!(form, Form::Result(_) | Form::Rename) && view.version >= Version::HISTORIES;
+    let may_derive = matches!(form, Form::Result(_) | Form::Rename);
     let sources = if may_derive { derived::sources(request) } else { SmallVec::new() };
     sources.iter().for_each(|key| batch.push_words(&[b"PEXPIRETIME", key]));
     if form == Form::Changes {

@@ -18,7 +18,6 @@ use crate::datastore::batch::Batch;
 use crate::datastore::redis::recorder::{self, Target, owners};
 use crate::datastore::request::is_bracket;
 use crate::model::call::Call;
-use crate::model::version::Version;
 use crate::repair::queue::Queue;
 use crate::replica::batches::flight::Flight;
 use crate::replica::execute::Executor;
@@ -79,9 +78,6 @@ impl Executor {
             || command.script != ScriptUse::Function || self.libraries.records(request.argument(1).unwrap_or_default());
         if let Some(rule) = owners::rule(view).filter(|_| has_recorder()) {
             words.extend([rule, owners::OWNERS.into()]);
-        }
-        if view.version < Version::HISTORIES && has_recorder() {
-            words.push(recorder::DUMPS.into());
         }
         if datacenters > 1 && (command.script != ScriptUse::Function || self.libraries.may_add_entries()) {
             words.extend([format!("{}/{datacenters}", view.members.datacenter).into(), recorder::DATACENTER.into()]);

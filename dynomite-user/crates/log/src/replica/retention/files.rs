@@ -6,7 +6,6 @@ use crate::context::Context;
 use crate::model::fault::Fault;
 use crate::model::loss::Loss;
 use crate::model::position::Vector;
-use crate::model::version::Version;
 use crate::replica::Replica;
 use crate::state::ReplicaState;
 use crate::storage::archive::FILES_MAX;
@@ -69,7 +68,7 @@ impl Replica {
         {
             self.files.record_state(&self.state, floor.clone(), cx);
         }
-        if cx.version >= Version::HISTORIES && self.files.loss != (self.repair.losses.last, cx.accepted_micros) {
+        if self.files.loss != (self.repair.losses.last, cx.accepted_micros) {
             self.files.loss = (self.repair.losses.last, cx.accepted_micros);
             cx.record(&Record::Loss(self.repair.losses.last, cx.accepted_micros));
         }
@@ -140,22 +139,19 @@ impl Replica {
             Record::Begin,
             Record::State(Box::new(self.files.saved.clone())),
             Record::Applied(self.state.applied.clone()),
-        ];
-        let newer = [
             Record::Parent(self.state.identity.parent().clone()),
             Record::Files(self.state.log.archive.files().to_vec()),
             Record::Loss(loss.0, loss.1),
             Record::Skip(Box::new(self.repair.bridge.last_skip.clone())),
         ];
         let ancestors = self.state.log.archive.ancestors.all();
-        let newer = newer
+        let state = first
             .into_iter()
             .chain((!ancestors.is_empty()).then(|| Record::Ancestors(ancestors.to_vec())))
-            .chain(self.state.log.reduced.saved().map(Record::Reduced))
-            .filter(|record| record.since() <= cx.version);
+            .chain(self.state.log.reduced.saved().map(Record::Reduced));
         let entries = is_first.then(|| self.state.log.beyond(&floor)).into_iter().flatten().cloned().map(Record::Entry);
         let proposed = self.state.election.proposed().iter().cloned().map(Record::Proposed);
-        let records = first.into_iter().chain(newer).chain(self.delivery.records()).chain(entries).chain(proposed);
+        let records = state.chain(self.delivery.records()).chain(entries).chain(proposed);
         let mut start = header(cx.version);
         records.chain(self.repair.queue.records()).for_each(|record| record.encode(&mut start));
         self.files.start_bytes = start.len();

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use crate::context::Context;
 use crate::model::position::Vector;
-use crate::model::version::Version;
 use crate::replica::Replica;
 use crate::storage::log::reduces_above;
 use crate::storage::recall::Recall;
@@ -44,8 +43,7 @@ impl Replica {
                 .log
                 .waiting_since(self.state.log.floor())
                 .is_some_and(|since| cx.now.since(since) >= REDUCE_AFTER);
-        let is_able =
-            cx.version >= Version::HISTORIES && self.state.phase.follows_log() && !self.state.may_be_replaced(cx);
+        let is_able = self.state.phase.follows_log() && !self.state.may_be_replaced(cx);
         (self.state.log.reduction.is_under_way, self.state.log.reduction.is_blocked) =
             (false, !is_able || !self.state.make_room(cx));
         if self.state.log.reduction.is_blocked || !is_lacked {
@@ -79,7 +77,7 @@ impl Replica {
     pub fn reduce_to(&mut self, floor: &Vector, cx: &mut Context) {
         let log = &mut self.state.log;
         cx.counts.entries_overflowed += floor.beyond(log.floor());
-        if cx.version < Version::HISTORIES || log.floor().includes(floor) {
+        if log.floor().includes(floor) {
             return log.store.drop_to(floor);
         }
         if !log.reduced.is_active() {

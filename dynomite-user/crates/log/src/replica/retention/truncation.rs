@@ -1,6 +1,6 @@
 //! Drops entries: those that every replica has applied, and those that `reduction` has no other way to get rid of.
 //!
-//! The latter are entries that this datastore has not applied in time, and all entries while the cluster uses the oldest version.
+//! The latter are entries that this datastore has not applied in time.
 //! They are dropped only if a majority has applied them, so they are part of the data from which other replicas are rebuilt.
 
 use std::time::Duration;
@@ -10,14 +10,13 @@ use dynomite_base::Moment;
 use crate::base::rules::{Rule, invariant};
 use crate::context::Context;
 use crate::model::position::Vector;
-use crate::model::version::Version;
 use crate::repair::resync::ResyncCause;
 use crate::replica::Replica;
 use crate::state::ReplicaState;
 use crate::transport::message::Content;
 
 /// Until its oldest entry is so old, a full log only slows its writers down.
-pub const OVERFLOW_AFTER: Duration = Duration::from_secs(2);
+const OVERFLOW_AFTER: Duration = Duration::from_secs(2);
 /// Beyond this size only the files keep the stable entries for `Settings::retention`.
 const RETAINED_BYTES_MAX: usize = 4 << 20;
 
@@ -66,7 +65,7 @@ impl Replica {
         if !archive.ancestors.all().is_empty() && !archive.needs_ancestors(&retained, &self.state.applied) {
             self.files.begin_soon();
         }
-        let has_archive = cx.settings.host.is_none() && cx.version >= Version::HISTORIES;
+        let has_archive = cx.settings.host.is_none();
         let is_large =
             self.state.log.memory() > cx.bytes_max / 2 || has_archive && self.state.log.memory() > RETAINED_BYTES_MAX;
         let retention = if is_large { Duration::ZERO } else { cx.settings.retention };
@@ -135,7 +134,7 @@ impl Replica {
             }
         }
         let ReplicaState { log, phase, applied, .. } = &self.state;
-        let may_rewind = phase.is_whole() && cx.version >= Version::HISTORIES && log.archive.reaches(applied);
+        let may_rewind = phase.is_whole() && log.archive.reaches(applied);
         if !applied.includes(&floor) && !may_rewind {
             self.require_full_resync(ResyncCause::Overflow, cx);
             self.start_rebuild_over();

@@ -10,7 +10,6 @@
 
 use crate::base::rules::Rule;
 use crate::model::position::{Origin, Vector};
-use crate::model::version::Version;
 use crate::transport::message::{Content, ReplicaReport};
 use crate::transport::view::View;
 
@@ -50,7 +49,7 @@ pub fn adoptable(complete: &Vector, used: &Vector, view: &View) -> Option<Origin
     let is_free =
         |(stream, last)| used.get(stream) <= last && view.others().all(|one| confirms(one.id, (stream, last)));
     let found = complete.iter().find(|(stream, last)| is_own(*stream, view) && is_free((*stream, *last)));
-    found.map(|(stream, _)| stream).filter(|_| view.version >= Version::HISTORIES && Rule::Adoption.holds())
+    found.map(|(stream, _)| stream).filter(|_| Rule::Adoption.holds())
 }
 
 impl OwnStream {

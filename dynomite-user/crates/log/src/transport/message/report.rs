@@ -30,7 +30,7 @@ pub(crate) struct Report {
     pub replica: Option<ReplicaReport>,
     /// The replicas that the sender hears directly.
     pub hears: Vec<NodeId>,
-    /// It is `None` unless the report has come as `Message::FullReport`.
+    /// A message has it beside the report.
     #[serde(skip)]
     pub fault: Option<Fault>,
     /// Nothing reads the sender's datastore directly or waits for its entries. See `delay`.
@@ -61,7 +61,7 @@ pub(crate) struct ReplicaReport {
     pub is_owner: bool,
     pub content: Content,
     pub founders: Vec<Origin>,
-    /// It is empty unless the report has come as `Message::FullReport`.
+    /// A message has it beside the report.
     #[serde(skip)]
     pub history: History,
 }
@@ -97,7 +97,7 @@ pub(crate) struct History {
     pub set_aside: Option<Vector>,
     /// The replica's own entries that no log has, and whose writes its rebuild keeps.
     pub merging: Vector,
-    /// The shard sets it for each receiver. `None`: the report has the form of the oldest version.
+    /// The shard sets it for each receiver.
     pub clock: Option<Reading>,
     pub keys: KeyCounts,
     pub loss: Loss,

@@ -66,7 +66,7 @@ end
 local function dyno_write(call, before, after, ...)
   local record = {false, false, false, ...}
   -- Another replica may not have a key of another shard.
-  local may_derive = before == 'd' and not dyno_dumps and #record < 1000 and not (dyno_suspects and dyno_suspects[1])
+  local may_derive = before == 'd' and #record < 1000 and not (dyno_suspects and dyno_suspects[1])
   if before == 'd' then before = may_derive and '*' or '0' end
   local probes, key, words, numbers = before == '1' and dyno_probe(record[5]), nil, nil, nil
   if before ~= '1' and before ~= '0' then

@@ -1,7 +1,7 @@
 -- Executes a command of a client's script, and records a write with the observations that its form asks for.
 -- `records.rs` describes a record. `dyno_forms` holds the forms of the commands that the script's text names.
 -- The list exists only during a batch of the writer, so a script that is called past the node records nothing.
-local dyno_records, dyno_count, dyno_elements, dyno_built, dyno_forbidden, dyno_datacenter, dyno_dumps, dyno_suspects, dyno_stop
+local dyno_records, dyno_count, dyno_elements, dyno_built, dyno_forbidden, dyno_datacenter, dyno_suspects, dyno_stop
 -- The database that the script has selected.
 local dyno_database
 -- Moves the records into the elements for the list.
@@ -46,7 +46,6 @@ local function dyno_run(keys, arguments, script)
   dyno_records, dyno_count, dyno_elements, dyno_stop, dyno_database = {}, 0, {}, nil, nil
   dyno_forbidden = arguments[#arguments] == '@FORBIDS@' and table.remove(arguments) and table.remove(arguments)
   dyno_datacenter = arguments[#arguments] == '@DATACENTER@' and table.remove(arguments) and table.remove(arguments)
-  dyno_dumps = arguments[#arguments] == '@DUMPS@' and table.remove(arguments)
   dyno_check_owners, dyno_suspects = nil, nil
   if arguments[#arguments] == '@OWNERS@' and table.remove(arguments) then
     dyno_check_owners, dyno_suspects = dyno_owners(table.remove(arguments), keys)
