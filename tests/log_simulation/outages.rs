@@ -1,10 +1,12 @@
 //! Outages during which the writes exceed the memory of the logs.
 
 use dynomite_log::Counts;
+use dynomite_log::coverage::Branch;
 use dynomite_log::rules::{Rule, WITHOUT};
 use dynomite_tests::resp::words;
 
 use crate::histories::{QUORUM, status, with_and_without};
+use crate::regressions::assert_reached;
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
@@ -203,6 +205,7 @@ fn sides_that_have_forgotten_their_keys_keep_the_later_writes_and_a_flush() {
         let expected = if without.is_none() { 0..1 } else { u64::from(forgetting.len() == 2)..10 };
         assert!(expected.contains(&lost(&world)), "{} with {forgetting:?}, without {without:?}", lost(&world));
     }
+    assert_reached(&[Branch::RecalledStamps]);
 }
 
 #[test]

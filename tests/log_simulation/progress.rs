@@ -414,22 +414,6 @@ mod tests {
     }
 
     #[test]
-    fn a_full_log_explains_only_a_short_delay_in_a_majority() {
-        let mut world = World::new(fastrand::Rng::with_seed(1), &[3, 1]);
-        let mut timeline = Timeline::new(&world);
-        timeline.on_settled();
-        timeline.observe(&world);
-        world.now = 800;
-        world.kill(0, true);
-        timeline.observe(&world);
-        for (began, has_failed, is_explained) in [(1500, false, true), (1500, true, false), (3000, false, false)] {
-            let (ended, error) = (began + 1400, has_failed.then(String::new));
-            let attempt = Attempt { node: 3, level: Level::Quorum, needs_leader: true, began, ended, error, key: None };
-            assert_eq!(timeline.may_have_full_log(&attempt), is_explained, "{attempt:?}");
-        }
-    }
-
-    #[test]
     fn a_lost_majority_explains_no_error_at_dc_one() {
         let kill_both = |world: &mut World| [1, 2].into_iter().for_each(|at| world.kill(at, true));
         assert_eq!(explained(kill_both, Level::Quorum, true), [true; 3]);

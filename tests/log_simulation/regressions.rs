@@ -18,25 +18,24 @@ use crate::world::World;
 const STABLE: u64 = WIDE | STABLE_FAULTS;
 
 const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
-    (WIDE + 1, &[], &[Branch::GapWhileWhole]),
+    (WIDE, &[], &[Branch::GapWhileWhole]),
     (STABLE + 1_610_000_240, &[], &[Branch::ReplyBeforeGoodbye]),
     (STABLE + 720_003_805, &[], &[Branch::EqualDirtyValue]),
-    (WIDE + 2715, &[], &[Branch::EvictedBeforeImage, Branch::BatchWithoutCommand]),
+    (WIDE + 21, &[], &[Branch::EvictedBeforeImage, Branch::BatchWithoutCommand]),
     (WIDE + 9021, &[], &[Branch::InheritedDeadline]),
-    (WIDE + 9917, &[], &[Branch::ExtensionAfterReply]),
-    (STABLE + 720_000_931, &[], &[Branch::RebuildingForerunner]),
-    (STABLE + 1_010_007_499, &[], &[Branch::LateEffectAfterSkip]),
+    (WIDE + 10, &[], &[Branch::ExtensionAfterReply]),
+    (STABLE + 720_000_931, &[], &[]),
+    (STABLE + 1_010_007_499, &[], &[]),
     (STABLE + 720_006_003, &[], &[]),
-    (STABLE + 720_001_571, &[], &[Branch::RecalledStamps]),
-    (STABLE_FAULTS + WITH_MEMCACHED + 720_000_276, &[], &[Branch::LateFlushOfCache]),
+    (STABLE + 720_001_571, &[], &[]),
+    (STABLE_FAULTS + WITH_MEMCACHED + 720_000_276, &[], &[]),
     // A rebuild becomes due while a slow datastore has not answered the image of a key that its clock then expires.
     (STABLE + 2_210_001_256, &[], &[]),
     // A leader restarts with an uncommitted decision in its files and its keys, and the marker is flushed.
     (STABLE + 2_210_002_586, &[], &[Branch::OwnProposalWithoutMarker]),
     // A restarted node passes a quorum write on before it has heard the leader.
     (STABLE + 2_210_009_611, &[], &[]),
-    // The image of an unlogged write reaches a replica that has just started without its files.
-    (STABLE + 2_410_001_919, &[], &[Branch::ImageMeetsUnknown]),
+    (STABLE + 2_410_001_919, &[], &[]),
     // All markers are flushed while one clock is ahead, and that replica has the most entries.
     (STABLE + 2_510_007_307, &[], &[]),
     // A rebuild gets an extension of a key again, which no other replica can confirm.
@@ -44,7 +43,7 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 1_810_005_688, &[], &[]),
     (STABLE + 1_910_006_910, &[], &[]),
     (STABLE + 2_710_001_782, &[], &[Branch::TermBeyondVotes]),
-    (STABLE + 2_610_008_926, &[], &[Branch::VoidInImage]),
+    (STABLE + 2_610_008_926, &[], &[]),
     // An increment is repeated behind a removal, and has missed an extension.
     (STABLE + 2_610_006_952, &[], &[]),
     // A member stops in the cluster's first second, and the logs then overflow.
@@ -206,11 +205,11 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     // Both sides of a long outage have written a key, and the side with the last write has evicted it.
     (STABLE + 3_710_001_518, &[], &[]),
     (STABLE + 1_610_000_003, &[], &[Branch::SilentSource]),
-    (STABLE + 1, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
+    (STABLE + 27, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
 ];
 
 #[track_caller]
-fn assert_reached(branches: &[Branch]) {
+pub fn assert_reached(branches: &[Branch]) {
     let reached = COVERAGE.take().branches;
     assert!(branches.iter().all(|branch| reached.contains(branch)), "the case reaches {reached:?}, not {branches:?}");
 }
@@ -225,6 +224,22 @@ fn seeds_with_rare_races_pass() {
             assert_eq!(crate::run(*seed, faults, Some(Rule::FlushedMarker)), Ok(()), "seed {seed} without its markers");
         }
         assert_reached(branches);
+    }
+}
+
+#[test]
+fn seeds_with_rare_races_of_full_logs_pass() {
+    let losses = [Feature::Overflow, Feature::ShortDeadlines, Feature::SeveralLosses];
+    let cases: [(u64, &[Feature], Branch); 4] = [
+        (STABLE + 7, &losses, Branch::ImageMeetsUnknown),
+        (STABLE + 30, &losses, Branch::RebuildingForerunner),
+        (STABLE + 61, &losses, Branch::LateEffectAfterSkip),
+        (STABLE_FAULTS + WITH_MEMCACHED + 33, &[Feature::Overflow, Feature::Flushes], Branch::VoidInImage),
+    ];
+    for (seed, features, branch) in cases {
+        let focus = Focus { faults: &[], features: Some(Features::of(features)) };
+        assert_eq!(crate::play(seed, focus, None).result(), Ok(()), "seed {seed}");
+        assert_reached(&[branch]);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Scripted tests of the log on memcached.
 
+use dynomite_log::coverage::Branch;
 use dynomite_log::memcached::POSITIONS;
 use dynomite_log::rules::Rule;
 use dynomite_ring::ConsistencyLevel::{self, DcOne, DcQuorum};
@@ -7,6 +8,7 @@ use dynomite_ring::ConsistencyLevel::{self, DcOne, DcQuorum};
 use super::request::Value;
 use crate::faults::{Fault, inject};
 use crate::histories::with_and_without;
+use crate::regressions::assert_reached;
 use crate::shards::replies;
 use crate::world::World;
 
@@ -155,6 +157,24 @@ fn a_touch_keeps_no_replaced_item_when_the_logs_have_forgotten_its_key() {
     };
     // The side that finds no better value than its own is in doubt.
     assert_eq!(touch_in_outage(1000, write_many_keys), "2 2");
+}
+
+#[test]
+fn a_late_flush_reaches_a_node_that_has_lost_the_stamps_of_later_writes() {
+    let mut world = cluster(&[2, 1], DcOne);
+    inject(Fault::Isolate, 2, &mut world);
+    world.run(3000);
+    assert_eq!(ask(&mut world, 2, "flush_all;"), "OK;");
+    world.run(1500);
+    assert_eq!(ask(&mut world, 0, "set later 0 0 1;2;"), "STORED;");
+    inject(Fault::StopWithoutFiles, 0, &mut world);
+    world.run(3000);
+    world.start(0);
+    world.run(3000);
+    assert_eq!(outcome(&mut world), "- - -");
+    let now = world.now;
+    assert_eq!([0, 1, 2].map(|at| world.memcached(at).items(now).contains_key("later")), [true; 3]);
+    assert_reached(&[Branch::LateFlushOfCache]);
 }
 
 #[test]
