@@ -265,7 +265,8 @@ fn with_large_log() -> (World, usize) {
     let mut world = World::new(fastrand::Rng::with_seed(1), &[3]);
     world.bytes_max = 256 << 20;
     world.restart_all(|_| {});
-    world.run(4000);
+    // The preferred replica leads by then, so only a fault changes the term.
+    world.run(8000);
     let leader = world.leader().unwrap();
     (world, leader)
 }

@@ -90,7 +90,8 @@ fn a_lone_member_keeps_its_keys_when_the_node_and_its_datastore_are_killed() {
     const KEYS: i64 = 1500;
     let directory = tempfile::tempdir().unwrap();
     // The datastore has save points, and reaches none of them.
-    let shape = Shape::log(1, 1, 1).datastore_options(&["--save", "3600", "1000000"]).line("log_bytes_max: 8mb");
+    let shape = Shape::redis(1, 1, 1).datastore_options(&["--save", "3600", "1000000"]);
+    let shape = shape.line("replication: log").line("log_bytes_max: 8mb");
     let shape = shape.line(&format!("state_directory: {}", directory.path().display()));
     let Some(mut cluster) = Cluster::start(shape) else { return };
     let (mut client, value) = (cluster.client(0), |key: i64| format!("{key:010}").repeat(1000));

@@ -164,8 +164,9 @@ fn a_late_flush_reaches_a_node_that_has_lost_the_stamps_of_later_writes() {
     let mut world = cluster(&[2, 1], DcOne);
     inject(Fault::Isolate, 2, &mut world);
     world.run(3000);
-    assert_eq!(ask(&mut world, 2, "flush_all;"), "OK;");
-    world.run(1500);
+    world.send(2, 2, b"flush_all\r\n");
+    world.run(3000);
+    assert_eq!(replies(&mut world, 2), "OK\r\n");
     assert_eq!(ask(&mut world, 0, "set later 0 0 1;2;"), "STORED;");
     inject(Fault::StopWithoutFiles, 0, &mut world);
     world.run(3000);
