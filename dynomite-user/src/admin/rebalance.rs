@@ -128,7 +128,7 @@ impl<'a> Run<'a> {
             tell(&format!("{}/{}  {} has moved", one.datacenter, one.rack, one.node));
         }
         let members = self.clean_up(members.iter()).await?;
-        self.merge_shards(&members, tell).await?;
+        self.merge_shards(&members).await?;
         self.progress.clear();
         Ok(())
     }

@@ -19,7 +19,6 @@ use self::observation::Observation;
 use self::stamps::Stamps;
 use self::status::Counts;
 use crate::base::chain::Chain;
-use crate::base::rules::invariant;
 use crate::base::stopwatch::Lap;
 use crate::datastore::redis::cached_reads::CachedReads;
 use crate::datastore::redis::recorder::Recorder;

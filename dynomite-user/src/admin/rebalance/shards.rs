@@ -8,7 +8,7 @@ use crate::admin::status::MemberRow;
 const ORDERS_MAX: usize = 6;
 
 impl Run<'_> {
-    pub async fn merge_shards(&mut self, members: &[MemberRow], mut tell: impl FnMut(&str)) -> Result<(), String> {
+    pub async fn merge_shards(&mut self, members: &[MemberRow]) -> Result<(), String> {
         if !members.iter().all(|member| log_of(member).is_some_and(|log| log.enabled)) {
             return Ok(());
         }

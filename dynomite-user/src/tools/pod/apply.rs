@@ -177,7 +177,7 @@ async fn finish(run: &mut Run<'_>, members: Vec<MemberRow>, has_token: bool) -> 
         run.apply(members, |line| say!("{line}")).await.map_err(Error::msg)?;
     } else if has_token {
         // An earlier run may have ended between its last move and the merge.
-        run.merge_shards(&members, |line| say!("{line}")).await.map_err(Error::msg)?;
+        run.merge_shards(&members).await.map_err(Error::msg)?;
     }
     say!("All pods are current, and the cluster is balanced.");
     Ok(())
