@@ -174,7 +174,8 @@ fn a_late_flush_reaches_a_node_that_has_lost_the_stamps_of_later_writes() {
     world.run(3000);
     assert_eq!(outcome(&mut world), "- - -");
     let now = world.now;
-    assert_eq!([0, 1, 2].map(|at| world.memcached(at).items(now).contains_key("later")), [true; 3]);
+    // In doubt a cache deletes, and only node 0 cannot tell which write was later.
+    assert_eq!([0, 1, 2].map(|at| world.memcached(at).items(now).contains_key("later")), [false, true, true]);
     assert_reached(&[Branch::LateFlushOfCache]);
 }
 
