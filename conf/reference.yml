@@ -192,7 +192,8 @@ dyn_o_mite:
   warm_seconds: 300
 
   # log: replicas apply one log, so they converge and lose no acknowledged write. plain: a node sends each
-  # write to all replicas. auto: the log while the cluster has several racks and all nodes support it.
+  # write to all replicas. auto: the log once the cluster has several racks and all nodes support it. A
+  # cluster never leaves the log.
   # One of: auto, plain, log
   replication: auto
 
