@@ -4,6 +4,7 @@ use dynomite_tests::resp::words;
 
 use crate::datastore::Datastore;
 use crate::histories::cluster;
+use crate::outages::count_keys;
 use crate::shards::{ask, replies};
 use crate::votes::at_quorum;
 use crate::world::World;
@@ -221,7 +222,9 @@ fn many_such_keys_delay_neither_a_rebuild_nor_their_own_copies() {
     assert_eq!((status.obstacle, status.keys_in_doubt), (None, KEYS));
     world.start(leader);
     world.run(8000);
-    assert_eq!(ask(&mut world, other, other, &for_all("EXISTS k#")), ":1\r\n".repeat(KEYS));
+    assert_eq!(world.nodes[emptied].writer.as_ref().unwrap().status().keys_in_doubt, 0);
+    assert_eq!(ask(&mut world, leader, leader, &for_all("EXISTS k#")), ":1\r\n".repeat(KEYS));
+    assert!((0..3).all(|at| count_keys(&mut world, at) == KEYS as i64));
 }
 
 #[test]

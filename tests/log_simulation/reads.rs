@@ -93,7 +93,9 @@ fn a_follower_that_has_forgotten_its_vote_confirms_no_read() {
         world.cuts.clear();
         isolate(&mut world, 1);
         world.start(2);
-        run(&mut world, 3000);
+        // The follower serves only after it has compared its clock, which needs a timely report.
+        world.run(400);
+        run(&mut world, 1000);
         ask(&mut world, 2, 9, &format!("{QUORUM};GET k"))
     };
     assert_eq!(with_and_without(Rule::Reader, case), ["+OK\r\n", "+OK\r\n$3\r\nold\r\n"]);

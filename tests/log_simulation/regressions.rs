@@ -216,15 +216,18 @@ pub fn assert_reached(branches: &[Branch]) {
 
 #[test]
 fn seeds_with_rare_races_pass() {
+    let mut failures = Vec::new();
     for (seed, faults, branches) in SEEDS {
-        assert_eq!(crate::run(*seed, faults, None), Ok(()), "seed {seed}");
+        failures.extend(crate::run(*seed, faults, None).err().map(|why| format!("seed {seed}: {why}")));
         // The races of datastores without a marker need a flush that the node cannot explain.
         let has_kept_marker = COVERAGE.with_borrow(|coverage| coverage.branches.contains(&Branch::FlushedMarker));
         if has_kept_marker && !branches.contains(&Branch::FlushedMarker) {
-            assert_eq!(crate::run(*seed, faults, Some(Rule::FlushedMarker)), Ok(()), "seed {seed} without its markers");
+            let result = crate::run(*seed, faults, Some(Rule::FlushedMarker));
+            failures.extend(result.err().map(|why| format!("seed {seed} without its markers: {why}")));
         }
         assert_reached(branches);
     }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
