@@ -191,7 +191,8 @@ impl Chooser<'_> {
         }
         let is_alone = !self.has_links() && found.waited < cluster.log_settings().alone_time;
         match &found.content {
-            _ if !is_settled => Verdict::Wait,
+            // The files of a young log may still lack a note that the datastore has.
+            _ if !is_settled || !has_asked => Verdict::Wait,
             _ if found.had_log() => Verdict::Log,
             None if members.has_log() && found.waited >= LINKS_TIMEOUT => Verdict::Log,
             None => Verdict::Wait,
