@@ -121,7 +121,7 @@ pub enum CliCommand {
         /// For `reload`: reload every member, unless the file of one is invalid
         #[arg(long)]
         all: bool,
-        /// For `remove`, `leave`, `rebalance` and `decommission`: do not ask, and go on although a datastore would exceed maxmemory
+        /// For `remove`, `leave`, `rebalance` and `decommission`: go on although writes may be lost, or a datastore would exceed maxmemory
         #[arg(long)]
         force: bool,
     },

@@ -18,7 +18,7 @@ use crate::arguments::CommandLine;
 
 /// Follows the list of commands, in the help and in the manual.
 pub const NOTES: &str = "--json prints the answer as JSON. With --wait, drain returns when the node has ended, leave when it has left, and check when the cluster is healthy.\n\
-                         reload --all reloads every member. remove, leave, rebalance and decommission refuse to exceed a datastore's maxmemory, and remove asks on a terminal before it risks writes; --force skips both.\n\
+                         reload --all reloads every member. remove, leave, rebalance and decommission refuse to exceed a datastore's maxmemory, and remove and decommission refuse to risk writes; --force goes on all the same.\n\
                          Exit codes: 0 done, 1 refused by the node, not healthy or unknown --option, 2 wrong command, argument or configuration, 3 no answer.";
 
 /// The node has refused the request, or could not execute it; or the cluster is not healthy.
@@ -136,6 +136,10 @@ pub fn admin(arguments: &CommandLine, words: &[String], flags: Flags) -> anyhow:
         name == "decommission" || words.len() == 1 && client::OF_CLUSTER.iter().any(|(known, _)| *known == name);
     let mut words = words.to_vec();
     words.extend((arguments.wait && words == ["leave"]).then(|| "now".to_owned()));
+    // The word and the option mean the same.
+    let has_word = name == "remove" && words.len() > 2;
+    words.extend((name == "remove" && flags.is_forced && words.len() == 2).then(|| "force".to_owned()));
+    let flags = Flags { is_forced: flags.is_forced || has_word, ..flags };
     if arguments.dry_run {
         if words.first().is_none_or(|word| word != "repair") {
             return Ok(fail(MISUSED, "--dry-run is for 'repair'"));

@@ -144,17 +144,18 @@ pub fn steps(members: &[MemberRow], leavers: &Leavers) -> Vec<Step> {
 }
 
 impl Run<'_> {
-    /// The asked node must stay. `tell` gets a line for each step.
+    /// The asked node must stay. `is_forced`: the leavers that are down are known to be off. `tell` gets a line for each step.
     pub async fn decommission(
         &mut self,
         members: &[MemberRow],
         leavers: &Leavers,
+        is_forced: bool,
         mut tell: impl FnMut(&str),
     ) -> Result<(), String> {
         self.steps.1 = steps(members, leavers).len() + 1;
         let removed = removed(members, leavers);
         if !removed.is_empty() {
-            self.stop_and_remove(members, &removed).await?;
+            self.stop_and_remove(members, &removed, is_forced).await?;
             removed.iter().for_each(|address| tell(&format!("{address} is removed")));
         }
         let mut members = self.begin().await?;
@@ -174,7 +175,7 @@ impl Run<'_> {
         let host = dynomite_base::address::advertised(name).map_or(name.to_owned(), |node| node.host);
         self.begin().await?;
         self.stop(&MemberRow { host, ..MemberRow::default() }).await?;
-        self.remove(name).await
+        self.remove(name, false).await
     }
 
     async fn leave(&mut self, member: &MemberRow) -> Result<Vec<MemberRow>, String> {
@@ -185,7 +186,7 @@ impl Run<'_> {
             .await?;
         self.stop(member).await?;
         // Otherwise the node would join again when its host restarts.
-        self.remove(&address).await?;
+        self.remove(&address, false).await?;
         self.steps.0 += 1;
         self.begin().await
     }
@@ -196,7 +197,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn stop_and_remove(&mut self, members: &[MemberRow], removed: &Leavers) -> Result<(), String> {
+    async fn stop_and_remove(&mut self, members: &[MemberRow], removed: &Leavers, is_forced: bool) -> Result<(), String> {
         let is_removed = |member: &&MemberRow| removed.contains(&member.address());
         let is_far = |member: &&MemberRow| is_datacenter_leaving(member, members, removed);
         if members.iter().any(|member| is_far(&member)) {
@@ -218,13 +219,16 @@ impl Run<'_> {
         // A node whose stats port is silent may be stopping already. Otherwise the removal fails, and says so.
         let running: Vec<&MemberRow> =
             later.iter().filter(is_removed).filter(|member| member.report.is_some()).collect();
+        // The asked node cannot know that this command has stopped them, and that the staying members have their writes.
+        let silent = later.iter().filter(is_removed).filter(|member| member.report.is_none()).map(MemberRow::address);
+        let is_forced = is_forced || !running.is_empty() && risk_of_removal(&later, &silent.collect()).is_none();
         for member in &running {
             self.change(member, &["drain"]).await?;
         }
         for member in &running {
             client::until_ended(&member.host, self.port).await;
         }
-        self.remove(&removed.iter().cloned().collect::<Vec<_>>().join(",")).await?;
+        self.remove(&removed.iter().cloned().collect::<Vec<_>>().join(","), is_forced).await?;
         // Until the asked node has its new ring, its check would advise the start of these nodes.
         let (began, is_removed) = (Instant::now(), |member: &MemberRow| removed.contains(&member.address()));
         while began.elapsed() < REMOVAL_TIMEOUT
@@ -239,10 +243,11 @@ impl Run<'_> {
     }
 
     /// The asked node refuses a removal while it still has a link to that member.
-    pub async fn remove(&self, addresses: &str) -> Result<(), String> {
+    pub async fn remove(&self, addresses: &str, is_forced: bool) -> Result<(), String> {
         let began = Instant::now();
+        let words: Vec<&str> = ["remove", addresses].into_iter().chain(is_forced.then_some("force")).collect();
         loop {
-            match client::change_with_code(self.host, self.port, &["remove", addresses], self.operator).await {
+            match client::change_with_code(self.host, self.port, &words, self.operator).await {
                 Err((ErrorCode::MemberRunning, _)) if began.elapsed() < REMOVAL_TIMEOUT => {
                     tokio::time::sleep(POLL_PERIOD).await;
                 }

@@ -1,6 +1,6 @@
 //! The commands of `dynomite admin` that change the ring, and the checks and questions before them.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, Write as _};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -26,8 +26,8 @@ fn check_memory(members: &[MemberRow], steps: &[Step], flags: Flags) -> Result<(
     shortage.map_or(Ok(()), |why| Err(format!("nothing was changed: {why}; {advice}")))
 }
 
-/// Says what the removal of these members can lose, and asks on a terminal whether to go on.
-fn confirm_removal(members: &[MemberRow], removed: &Leavers, flags: Flags) -> Result<(), String> {
+/// Says what the removal of these members can lose, and accepts that only with `--force`.
+fn check_removal(members: &[MemberRow], removed: &Leavers, flags: Flags) -> Result<(), String> {
     let running =
         members.iter().filter(|member| removed.contains(&member.address()) && member.seen.as_deref() == Some("DOWN"));
     let running = running.filter(|member| member.answers_anybody(members)).map(|member| {
@@ -38,21 +38,16 @@ fn confirm_removal(members: &[MemberRow], removed: &Leavers, flags: Flags) -> Re
     });
     let risks: Vec<String> = running.chain(decommission::risk_of_removal(members, removed)).collect();
     risks.iter().for_each(|risk| _ = writeln!(io::stderr(), "{risk}"));
-    if risks.is_empty() || flags.is_forced || !io::stdin().is_terminal() {
-        return Ok(());
-    }
-    let mut answer = String::new();
-    let _ = write!(io::stderr(), "Remove them? [y/N] ").and_then(|()| io::stdin().read_line(&mut answer));
-    match answer.trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err("nothing was removed".to_owned()),
+    match risks.is_empty() || flags.is_forced {
+        true => Ok(()),
+        false => Err("nothing was removed; --force accepts these risks".to_owned()),
     }
 }
 
 /// Returns why `remove` or `leave` must not be sent. The node itself refuses wrong names, and members that it reaches.
 pub async fn examine_departure(words: &[String], flags: Flags, (host, port, _): Target<'_>) -> Result<(), String> {
     let (name, argument) = match words {
-        [name, argument] => (name.as_str(), argument.split_once('=').map_or(argument.as_str(), |(_, value)| value)),
+        [name, argument, ..] => (name.as_str(), argument.split_once('=').map_or(argument.as_str(), |(_, value)| value)),
         _ => return Ok(()),
     };
     if name != "remove" && (name != "leave" || argument.eq_ignore_ascii_case("force")) {
@@ -68,7 +63,7 @@ pub async fn examine_departure(words: &[String], flags: Flags, (host, port, _): 
     let steps: Vec<Step> =
         members.iter().filter(departs).filter(has_neighbour).map(|member| (member.address(), Vec::new())).collect();
     check_memory(&members, &steps, flags)?;
-    if name == "remove" { confirm_removal(&members, &departing, flags) } else { Ok(()) }
+    if name == "remove" { check_removal(&members, &departing, flags) } else { Ok(()) }
 }
 
 /// Returns true if another member reaches this node and still has it in its ring.
@@ -170,7 +165,7 @@ pub async fn decommission(names: &[String], flags: Flags, (host, port, operator)
         match decommission::select(&members, [name].into_iter()) {
             Ok(_) => present.push(name),
             Err(_) if decommission::has_left(name, port).await => left.push(name),
-            Err(_) if rebalance::Run::new(host, port, operator).remove(name).await.is_ok() => has_former = true,
+            Err(_) if rebalance::Run::new(host, port, operator).remove(name, false).await.is_ok() => has_former = true,
             Err(why) => return fail(MISUSED, &why),
         }
     }
@@ -187,7 +182,7 @@ pub async fn decommission(names: &[String], flags: Flags, (host, port, operator)
         members = status::survey(&host, port, false).await?;
         check_memory(&members, &decommission::steps(&members, &leavers), flags)?;
         let down = members.iter().filter(|member| member.seen.as_deref() == Some("DOWN")).map(MemberRow::address);
-        confirm_removal(&members, &down.filter(|address| leavers.contains(address)).collect(), flags)?;
+        check_removal(&members, &down.filter(|address| leavers.contains(address)).collect(), flags)?;
         let staying: Vec<&MemberRow> = members.iter().filter(|member| !leavers.contains(&member.address())).collect();
         for near in staying.chunk_by(|one, other| one.datacenter == other.datacenter) {
             if near.chunk_by(|one, other| one.shares_rack(other)).count() == 2 {
@@ -204,7 +199,7 @@ pub async fn decommission(names: &[String], flags: Flags, (host, port, operator)
             run.dismiss(name).await.map_err(again)?;
             say(flags, &format!("{name} has left, and is stopped"));
         }
-        run.decommission(&members, &leavers, |line| say(flags, line)).await.map_err(again)
+        run.decommission(&members, &leavers, flags.is_forced, |line| say(flags, line)).await.map_err(again)
     };
     match work.await {
         Ok(()) => {

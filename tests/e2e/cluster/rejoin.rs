@@ -136,7 +136,7 @@ fn a_node_that_was_down_while_its_range_grew_is_read_when_it_has_the_keys() {
     let Some(mut cluster) = Cluster::start(gossiping(Shape::redis(1, 2, 2))) else { return };
     set_keys(&cluster.members[2].node);
     cluster.members[..2].iter_mut().for_each(|member| member.node.kill());
-    let path = format!("/v1/remove?node={}", cluster.members[1].place.host.0);
+    let path = format!("/v1/remove?node={}&mode=force", cluster.members[1].place.host.0);
     until("it is removed", || cluster.members[2].node.post(&path).contains("true"));
     until("both know it", || cluster.members[2..].iter().all(|member| member.node.log().contains("has 3 nodes now")));
     cluster.members[0].node.restart();

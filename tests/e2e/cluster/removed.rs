@@ -19,9 +19,13 @@ fn members(node: &Node) -> usize {
     node.get("/cluster_describe").matches("\"token\"").count()
 }
 
-fn remove(at: &Node, removed: &[Member]) {
+fn removal_of(removed: &[Member]) -> String {
     let names: Vec<String> = removed.iter().map(|member| member.node.peer_address().to_string()).collect();
-    let (before, path) = (members(at), format!("/v1/remove?node={}", names.join(",")));
+    format!("/v1/remove?node={}", names.join(","))
+}
+
+fn remove(at: &Node, removed: &[Member], query: &str) {
+    let (before, path) = (members(at), removal_of(removed) + query);
     until("the removal is accepted", || at.post(&path).contains("true"));
     until("the ring has changed", || members(at) == before - removed.len());
 }
@@ -62,7 +66,7 @@ fn readmit(node: &Node) {
 fn lose_last(cluster: &mut Cluster) {
     cluster.members[2].node.kill();
     cluster.members[2].datastore.as_mut().expect("it has one").restart();
-    remove(&cluster.members[0].node, &cluster.members[2..]);
+    remove(&cluster.members[0].node, &cluster.members[2..], "");
     until("the other member follows", || members(&cluster.members[1].node) == 2);
 }
 
@@ -80,7 +84,13 @@ fn check_removed_majority(replication: &str) {
     cluster.until_equal();
     lan.split(&[0]);
     set_keys(&cluster.members[1].node, "removed");
-    remove(&cluster.members[0].node, &cluster.members[1..]);
+    let survivor = &cluster.members[0].node;
+    until("the cut is noticed", || survivor.stat("peers_up") == 0);
+    for removed in [&cluster.members[1..], &cluster.members[1..2]] {
+        let reply = survivor.post(&removal_of(removed));
+        assert!(reply.contains("reaches no quorum") && members(survivor) == 3, "{reply}");
+    }
+    remove(survivor, &cluster.members[1..], "&mode=force");
     set_keys(&cluster.members[0].node, "survivor");
     // Only its file tells the survivor of the removal now.
     cluster.members[0].node.restart();
@@ -123,7 +133,7 @@ fn a_dead_node_returns_only_with_an_empty_datastore() {
         set_keys(&cluster.members[0].node, "old");
         cluster.until_equal();
         cluster.members[2].node.kill();
-        remove(&cluster.members[0].node, &cluster.members[2..]);
+        remove(&cluster.members[0].node, &cluster.members[2..], "");
         until("the other member follows", || members(&cluster.members[1].node) == 2);
         set_keys(&cluster.members[0].node, value);
         if returns_with_keys {
@@ -196,7 +206,7 @@ fn a_member_may_move_to_the_tokens_of_a_removed_one() {
     set_keys(&cluster.members[0].node, "v");
     cluster.until_equal();
     cluster.members[1].node.kill();
-    remove(&cluster.members[0].node, &cluster.members[1..2]);
+    remove(&cluster.members[0].node, &cluster.members[1..2], "&mode=force");
     let (mover, token) = (cluster.members[0].node.peer_address().to_string(), cluster.members[1].place.token);
     until("it moves", || cluster.members[0].node.post(&format!("/v1/move?tokens={token}")).contains("true"));
     until("the others follow", || {

@@ -82,10 +82,19 @@ fn the_removal_of_a_lost_majority_is_not_advised_says_what_it_loses_and_ends_the
     until("status names the replicas", || admin(host, "status").1.contains(&waiting));
     let status = admin(host, "status").1;
     assert!(status.contains("docs/recovery.md") && !status.contains("admin remove"), "{status}");
+    for (command, why) in [
+        (command.clone(), "nothing was removed"),
+        (format!("decommission {}", lost.join(",")), "nothing was removed"),
+        (format!("remove {}", lost[0]), "reaches no quorum"),
+        (format!("decommission {}", lost[0]), "reaches no quorum"),
+    ] {
+        let (code, _, error) = admin(host, &command);
+        assert!(code == Some(1) && error.contains(why), "{command}: {error}");
+    }
     let (code, _, error) = admin(host, &format!("remove {},127.0.0.1:1", lost[0]));
     assert!(code == Some(1) && error.contains("no other member has this address"), "{error}");
     assert!(admin(host, "status").1.contains(&waiting));
-    let (code, _, warning) = admin(host, &command);
+    let (code, _, warning) = admin(host, &format!("{command} --force"));
     assert!(code == Some(0) && warning.contains("replicas for 100 % of the keys"), "{warning}");
     until("the members are removed", || cluster.members[0].node.log().contains("the cluster has 1 nodes now"));
     assert_eq!(client.ask("INCR n"), Value::Integer(2));

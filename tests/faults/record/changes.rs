@@ -50,7 +50,7 @@ impl Recorder<'_> {
         self.ring.members.remove(&host);
         let asked = self.ring.members.iter().copied().find(|member| self.hosts[*member].node.is_up());
         let asked = asked.context("no node runs")?;
-        self.command(asked, &format!("/v1/remove?node={}", peer_address(host)));
+        self.command(asked, &format!("/v1/remove?node={}&mode=force", peer_address(host)));
         self.write_seeds()
     }
 

@@ -5,6 +5,7 @@ use crate::member_jobs::MemberJobs;
 use crate::runner;
 mod cleanup;
 mod leave;
+mod quorum;
 mod startup;
 
 use std::sync::Arc;
@@ -130,7 +131,8 @@ impl MemberJobs {
 
     /// Announces that the unreachable member at this address is removed.
     /// Commas separate several names. No member is removed unless all can be.
-    pub fn remove(&self, names: &str) -> Result<(), String> {
+    /// `is_forced`: also if this node reaches no quorum of their keys.
+    pub fn remove(&self, names: &str, is_forced: bool) -> Result<(), String> {
         let mut nodes = Vec::new();
         for name in names.split(',').map(str::trim) {
             // A node that was about to join is no member.
@@ -140,6 +142,15 @@ impl MemberJobs {
                 Err(_) if was_driver && !self.cluster.topology().nodes().any(|(_, node)| is_called(node, name)) => {}
                 Err(why) => return Err(why),
             }
+        }
+        let topology = self.cluster.topology();
+        let is_reached = |node: &Node| node == topology.own() || self.cluster.peer(node).has_links;
+        if let Some(node) = nodes.iter().find(|node| !is_forced && !quorum::stays(&topology, node, is_reached)) {
+            return Err(format!(
+                "this node reaches no quorum of the keys of {}:{}, so it may be the one that is cut off; if the members \
+                 that it does not reach are off, remove them with force, which loses the writes that only they have",
+                node.host, node.port
+            ));
         }
         nodes.into_iter().for_each(|node| self.cluster.decide(OperatorDecision::Remove(node)));
         Ok(())

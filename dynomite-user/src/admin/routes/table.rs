@@ -246,8 +246,8 @@ pub static ROUTES: &[HttpRoute] = &[
     ),
     change(
         "/v1/remove",
-        &[required("node", "ADDRESS")],
-        "remove an unreachable member, or several with commas between them; their neighbours get their ranges",
+        &[required("node", "ADDRESS"), optional("mode", "force")],
+        "remove an unreachable member, or several with commas between them; their neighbours get their ranges. force: even if this node reaches no quorum of their keys",
         v1::remove,
     ),
     HttpRoute {

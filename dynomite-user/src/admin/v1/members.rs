@@ -27,7 +27,7 @@ pub fn remove(admin: &Admin, request: &HttpRequest) -> Handled {
         // The link may end at any moment, so it is examined before the refusal.
         let is_running = names.split(',').any(|name| has_link(admin, name.trim()));
         let denial = if is_running { AccessDenial::MemberRunning } else { AccessDenial::Impossible };
-        members(admin)?.remove(names).map_err(denial)?;
+        members(admin)?.remove(names, request.parameter("mode").is_some()).map_err(denial)?;
     }
     done(json!({ "removed": true, "next": "remove it from dyn_seeds, if a file has it there" }))
 }

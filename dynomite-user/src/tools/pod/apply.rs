@@ -69,7 +69,7 @@ async fn before(release: &Release, api: &Api, maxmemory: u64) -> anyhow::Result<
         if leavers.is_empty() {
             break;
         }
-        take_out(&mut run, &members, &leavers).await?;
+        take_out(&mut run, &members, &leavers, false).await?;
     }
     say!("The cluster is ready for the upgrade.");
     Ok(())
@@ -108,9 +108,10 @@ fn check_memory(members: &[MemberRow], steps: &[memory::Step]) -> anyhow::Result
         .map_or(Ok(()), |why| bail!("{why}: give the datastores more memory in an upgrade of its own first"))
 }
 
-async fn take_out(run: &mut Run<'_>, members: &[MemberRow], leavers: &Leavers) -> anyhow::Result<()> {
+/// `have_ended`: Kubernetes no longer has their pods.
+async fn take_out(run: &mut Run<'_>, members: &[MemberRow], leavers: &Leavers, have_ended: bool) -> anyhow::Result<()> {
     check_memory(members, &decommission::steps(members, leavers))?;
-    run.decommission(members, leavers, |line| say!("{line}")).await.map_err(Error::msg)
+    run.decommission(members, leavers, have_ended, |line| say!("{line}")).await.map_err(Error::msg)
 }
 
 async fn after(release: &Release, api: &Api) -> anyhow::Result<()> {
@@ -141,7 +142,7 @@ async fn after(release: &Release, api: &Api) -> anyhow::Result<()> {
             Step::Evict(pod) => api.evict(pod).await.map(|()| format!("Pod {} restarts.", pod.name)),
             Step::Remove(dropped) => {
                 check_removal(&members, &dropped)?;
-                take_out(&mut run, &members, &dropped).await.map(|()| "The dropped members are removed.".to_owned())
+                take_out(&mut run, &members, &dropped, true).await.map(|()| "The dropped members are removed.".to_owned())
             }
             Step::Finish => return finish(&mut run, members, has_token).await,
         };

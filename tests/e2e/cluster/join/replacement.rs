@@ -38,9 +38,9 @@ fn a_node_that_takes_the_place_of_another_one_fills_itself() {
 fn a_node_replaces_a_dead_neighbour_and_a_dead_node_is_removed() {
     let Some(mut cluster) = Cluster::start(Shape::plain(1, 2, 2).line("enable_gossip: true")) else { return };
     set_keys(&cluster, 200);
-    for (asked, dead, command) in [(0, 1, "replace"), (2, 3, "remove")] {
+    for (asked, dead, command) in [(0, 1, "replace?"), (2, 3, "remove?mode=force&")] {
         let host = cluster.members[dead].place.host.0;
-        let path = format!("/v1/{command}?node={host}");
+        let path = format!("/v1/{command}node={host}");
         let refusal = cluster.members[asked].node.post(&path);
         assert!(refusal.contains("works: stop it first"), "{refusal}");
         assert_eq!(refusal.contains(r#""code":"member_running""#), path.starts_with("/v1/remove"), "{refusal}");
