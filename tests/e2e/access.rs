@@ -1,11 +1,13 @@
 //! Users with passwords and rights.
 
 use std::fs;
+use std::io::{Write, read_to_string};
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
 
 use dynomite_tests::certificates::Authority;
-use dynomite_tests::{Cluster, Kind, Node, NodeOptions, Shape, Value, until};
+use dynomite_tests::{Cluster, Kind, Lan, Node, NodeOptions, Shape, Value, until};
 use tempfile::TempDir;
 
 const NOPERM: &str = "NOPERM this user has no permissions to";
@@ -108,6 +110,23 @@ fn operators_show_a_certificate() {
     assert!(node.get("/state/standby").contains("changes need a certificate"));
     assert_eq!(admin(&node, "state standby", &[]), "state  STANDBY");
     assert_eq!(node.get("/state/get_state"), "State: STANDBY\n", "reading needs nothing");
+}
+
+#[test]
+fn without_a_token_only_the_own_host_and_members_are_operators() {
+    let Some(lan) = Lan::new(3) else { return };
+    let Some(cluster) = Cluster::start_on(Shape::embedded(1, 2, 1), &lan) else { return };
+    let node = &cluster.members[0].node;
+    let status = |machine: usize, request: &str| {
+        let mut stream = lan.machines()[machine].1.within(|| TcpStream::connect(node.stats_address())).unwrap();
+        write!(stream, "{request} HTTP/1.1\r\nHost: stats\r\nConnection: close\r\n\r\n").unwrap();
+        read_to_string(stream).unwrap()[9..12].to_owned()
+    };
+    for (request, of_stranger) in [("POST /v1/state?state=normal", "403"), ("GET /v1/slow-log", "401"), ("GET /info", "200")] {
+        assert_eq!([0, 1, 2].map(|machine| status(machine, request)), ["200", "200", of_stranger], "{request}");
+    }
+    assert_eq!(status(2, "POST /v1/drain"), "403");
+    assert!(node.is_ready());
 }
 
 #[test]

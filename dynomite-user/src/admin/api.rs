@@ -53,7 +53,7 @@ documents! {
         credentials: Credentials,
         /// The names in `kernel.interface` that the host does not have.
         missing_interfaces: Vec<String>,
-        /// `dyn_listen` and `stats_listen`, if any host that reaches them may use them.
+        /// `dyn_listen`, if any host that reaches it may use it.
         open_ports: Vec<OpenPort>,
     }
     /// A copy of data to a node's datastore. `percent` and `seconds_left` are estimates, and `None` if there is no basis for them.

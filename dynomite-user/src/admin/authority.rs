@@ -1,4 +1,5 @@
 //! Authorization of requests at the stats port that change the node: they need the token or a client certificate.
+//! A node that has neither takes them only from its own host and from members.
 //! Owns: the decision. Reading needs no authorization, except as `key_names` says.
 
 use std::sync::Arc;
@@ -28,6 +29,8 @@ pub struct RequestChannel {
     pub has_certificate: bool,
     /// It is a program on this machine.
     pub is_local: bool,
+    /// It has the address of a member, or of a node that is expected to become one.
+    pub is_member: bool,
 }
 
 fn hash(token: &str) -> [u8; 32] {
@@ -46,8 +49,12 @@ impl Authority {
 
     /// Returns the status and the reason if a request may not change anything. `authorization`: the header of that name.
     pub fn permit(&self, authorization: Option<&str>, from: RequestChannel) -> Result<(), (StatusCode, &'static str)> {
-        if from.has_certificate || !self.is_configured() {
+        if from.has_certificate || !self.is_configured() && (from.is_local || from.is_member) {
             return Ok(());
+        }
+        if !self.is_configured() {
+            let why = "without an admin_token, this node takes changes only from its own host and from members";
+            return Err((StatusCode::FORBIDDEN, why));
         }
         if self.tls.is_some() && !from.is_encrypted && !from.is_local {
             return Err((StatusCode::FORBIDDEN, "changes are accepted over HTTPS only, except from this machine"));
@@ -83,7 +90,7 @@ mod tests {
 
     use super::*;
 
-    const PLAIN: RequestChannel = RequestChannel { is_encrypted: false, has_certificate: false, is_local: false };
+    const PLAIN: RequestChannel = RequestChannel { is_encrypted: false, has_certificate: false, is_local: false, is_member: false };
 
     fn check(authority: &Authority, authorization: Option<&str>, from: RequestChannel, status: u16) {
         let refused = authority.permit(authorization, from).err();
@@ -92,8 +99,12 @@ mod tests {
 
     #[test]
     fn changes_need_what_is_configured() {
-        check(&Authority::default(), None, PLAIN, 200);
         let with_token = Authority::new(Some("secret"), None);
+        check(&Authority::default(), Some("Bearer any"), PLAIN, 403);
+        for near in [RequestChannel { is_local: true, ..PLAIN }, RequestChannel { is_member: true, ..PLAIN }] {
+            check(&Authority::default(), None, near, 200);
+            check(&with_token, None, near, 401);
+        }
         check(&with_token, Some("Bearer secret"), PLAIN, 200);
         check(&with_token, Some("bearer  secret "), PLAIN, 200);
         for wrong in [None, Some("secret"), Some("Bearer secre"), Some("Basic secret"), Some("Bearer ")] {

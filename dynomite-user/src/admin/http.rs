@@ -169,7 +169,8 @@ async fn one(stream: TcpStream, admin: &Arc<Admin>, activity: &Arc<HttpActivity>
     // A connection whose two ends have the same address never left the machine.
     let (here, there) = (stream.local_addr()?.ip().to_canonical(), stream.peer_addr()?.ip().to_canonical());
     let is_local = there.is_loopback() || here == there;
-    let plain = RequestChannel { is_local, ..RequestChannel::default() };
+    let is_member = !is_local && admin.peer_registry.as_ref().is_some_and(|registry| registry.may_be_member(there));
+    let plain = RequestChannel { is_local, is_member, ..RequestChannel::default() };
     let rules = admin.access.rules();
     let Some(tls) = &rules.authority.tls else { return talk(stream, plain, admin, activity).await };
     let late = |_| io::Error::from(io::ErrorKind::TimedOut);
@@ -181,7 +182,7 @@ async fn one(stream: TcpStream, admin: &Arc<Admin>, activity: &Arc<HttpActivity>
     let stream = timeout(REQUEST_PATIENCE, TlsAcceptor::from(tls.server()).accept(stream)).await.map_err(late)??;
     // The handshake has checked it.
     let has_certificate = stream.get_ref().1.peer_certificates().is_some();
-    talk(stream, RequestChannel { is_encrypted: true, has_certificate, is_local }, admin, activity).await
+    talk(stream, RequestChannel { is_encrypted: true, has_certificate, ..plain }, admin, activity).await
 }
 
 /// Answers the requests of a connection, one after the other.

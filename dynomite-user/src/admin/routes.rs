@@ -263,7 +263,8 @@ async fn execute(admin: &Arc<Admin>, mut request: HttpRequest, from: RequestChan
         AccessDenial::NotReady(why) => HttpError::new(StatusCode::SERVICE_UNAVAILABLE, why),
         AccessDenial::KeyNames => HttpError::new(
             StatusCode::UNAUTHORIZED,
-            "the names of keys need the same credentials as a change: the admin_token, or a certificate for stats_tls",
+            "the names of keys need the same credentials as a change: the admin_token, or a certificate for stats_tls; a \
+             node that has neither shows them only to its own host and to members",
         ),
     })
 }

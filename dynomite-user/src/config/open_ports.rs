@@ -15,18 +15,12 @@ pub struct OpenPort {
 }
 
 impl OpenPort {
-    const ALL: [OpenPort; 2] = [
+    const ALL: [OpenPort; 1] = [
         OpenPort {
             option: "dyn_listen",
             risk: "any host that reaches dyn_listen can read and write all keys, without a password",
             remedy: "use TLS between nodes, or set peer_allow to members",
             is_open: |config| !is_loopback(&config.dyn_listen) && !config.restricts_peers(),
-        },
-        OpenPort {
-            option: "stats_listen",
-            risk: "any host that reaches stats_listen can run every admin command",
-            remedy: "set admin_token_file",
-            is_open: |config| !is_loopback(&config.stats_listen) && !config.authenticates_operators(),
         },
     ];
 }
@@ -38,10 +32,6 @@ fn is_loopback(listener: &HostPort) -> bool {
 impl Config {
     pub fn open_ports(&self) -> impl Iterator<Item = OpenPort> {
         OpenPort::ALL.into_iter().filter(|port| (port.is_open)(self))
-    }
-
-    fn authenticates_operators(&self) -> bool {
-        self.admin_token.is_some() || self.admin_token_file.is_some() || !self.stats_tls.are_absent()
     }
 
     fn restricts_peers(&self) -> bool {

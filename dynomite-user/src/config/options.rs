@@ -49,7 +49,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Peers connect here. Unless the environment names another, the host is also how the others know this node.",
                 |config, value| config.dyn_listen = host_port(value.text())?;
             "stats_listen" HostPort, Is("0.0.0.0:22222"),
-                "HTTP: /info, /metrics, /help and the operator's switches. Without admin_token or stats_tls, any host that reaches it may use them.",
+                "HTTP: /info, /metrics, /help and the operator's switches. Without admin_token or stats_tls, only this host and members may change the node or read the names of keys.",
                 |config, value| config.stats_listen = host_port(value.text())?;
             "stats_names" Words, Absent("[node1.example.com]"), live stats_names,
                 "More host names for URLs that change the node, or show key names or options. Checking the name keeps \
@@ -67,7 +67,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "stats_listen also serves HTTPS. Changes from other hosts then need HTTPS, and a client certificate or \
                  admin_token. The node reads changed files again.";
             "stats_legacy" Choice(StatsLegacy::NAMES), Is("local"), live stats_legacy,
-                "C Dynomite's paths that change something, such as GET /state/standby: any: from every host, local: from this machine or with admin_token, off: not at all. Paths below /v1 are not affected.",
+                "C Dynomite's paths that change something, such as GET /state/standby: any: as other changes, local: from this machine or with admin_token, off: not at all. Paths below /v1 are not affected.",
                 |config, value| config.stats_legacy = choose(value.text(), StatsLegacy::parse, StatsLegacy::NAMES)?;
             "drain_seconds" Count(0, 3600), Is("0"), live drain_time,
                 "How long a node serves on after it was asked to stop or to leave. /readyz answers 503 meanwhile, so that load balancers send clients elsewhere.",

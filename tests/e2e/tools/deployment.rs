@@ -76,7 +76,8 @@ fn options_and_warnings_follow_the_arguments() {
 
     // The cluster of an earlier release has no token.
     fs::write(root.path().join("cluster.json"), include_str!("samples/cluster-1.json")).unwrap();
-    assert!(site.init_with("--force d/r2=f", 0).contains("Warning: any host that reaches stats_listen"));
+    site.init_with("--force d/r2=f", 0);
+    assert!(!site.read("f/dynomite.yml").contains("admin_token"));
 }
 
 #[test]

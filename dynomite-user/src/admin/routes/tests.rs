@@ -4,6 +4,9 @@ use dynomite_ring::NodeState;
 
 use super::*;
 
+const OF_OWN_HOST: RequestChannel =
+    RequestChannel { is_encrypted: false, has_certificate: false, is_local: true, is_member: false };
+
 fn request(method: &str, path: &str, header: Option<(&'static str, &str)>) -> HttpRequest {
     let mut request = hyper::Request::builder().method(method).uri(path);
     if let Some((name, value)) = header {
@@ -19,7 +22,7 @@ fn run(admin: &Arc<Admin>, request: HttpRequest, from: RequestChannel) -> HttpRe
 }
 
 pub fn ask(admin: &Arc<Admin>, method: &str, path: &str) -> HttpReply {
-    run(admin, request(method, path, None), RequestChannel::default())
+    run(admin, request(method, path, None), OF_OWN_HOST)
 }
 
 fn admin() -> Arc<Admin> {
@@ -135,7 +138,7 @@ fn a_page_in_a_browser_switches_nothing() {
         for method in route.methods() {
             let browser = Some(("user-agent", "Mozilla/5.0 (X11)"));
             let request = request(method.as_str(), &example(route), browser);
-            let status = run(&admin, request, RequestChannel::default()).status;
+            let status = run(&admin, request, OF_OWN_HOST).status;
             assert_eq!(status == 403, route.effect == Effect::Change, "{}: {status}", route.path);
         }
     }
@@ -147,7 +150,7 @@ fn changes_by_get_need_authorization() {
     let check = |legacy_changes, method: &str, is_local, status: u16| {
         let admin = admin();
         admin.access.set(AccessRules { legacy_changes, ..AccessRules::default() });
-        let from = RequestChannel { is_local, ..RequestChannel::default() };
+        let from = RequestChannel { is_local, is_member: true, ..RequestChannel::default() };
         let answer = run(&admin, request(method, "/state/standby", None), from);
         assert_eq!(answer.status, status, "{legacy_changes:?} {method} {is_local}: {answer:?}");
         assert_eq!(ask(&admin, "GET", "/state/get_state").status, 200);
@@ -172,7 +175,7 @@ fn unknown_parameters_are_refused_only_below_v1() {
 fn an_unknown_host_name_is_refused_only_for_changes_and_private_routes() {
     let status = |method, path| {
         let request = request(method, path, Some(("host", "node1.example.com:22222")));
-        run(&admin(), request, RequestChannel::default()).status
+        run(&admin(), request, OF_OWN_HOST).status
     };
     for path in ["/", "/metrics", "/info", "/ping", "/healthz", "/state/get_state", "/v1/state"] {
         assert_eq!(status("GET", path), 200, "{path}");
