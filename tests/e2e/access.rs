@@ -122,7 +122,9 @@ fn without_a_token_only_the_own_host_and_members_are_operators() {
         write!(stream, "{request} HTTP/1.1\r\nHost: stats\r\nConnection: close\r\n\r\n").unwrap();
         read_to_string(stream).unwrap()[9..12].to_owned()
     };
-    for (request, of_stranger) in [("POST /v1/state?state=normal", "403"), ("GET /v1/slow-log", "401"), ("GET /info", "200")] {
+    for (request, of_stranger) in
+        [("POST /v1/state?state=normal", "403"), ("GET /v1/slow-log", "401"), ("GET /info", "200")]
+    {
         assert_eq!([0, 1, 2].map(|machine| status(machine, request)), ["200", "200", of_stranger], "{request}");
     }
     assert_eq!(status(2, "POST /v1/drain"), "403");

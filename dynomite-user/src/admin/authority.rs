@@ -90,7 +90,8 @@ mod tests {
 
     use super::*;
 
-    const PLAIN: RequestChannel = RequestChannel { is_encrypted: false, has_certificate: false, is_local: false, is_member: false };
+    const PLAIN: RequestChannel =
+        RequestChannel { is_encrypted: false, has_certificate: false, is_local: false, is_member: false };
 
     fn check(authority: &Authority, authorization: Option<&str>, from: RequestChannel, status: u16) {
         let refused = authority.permit(authorization, from).err();

@@ -197,7 +197,12 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn stop_and_remove(&mut self, members: &[MemberRow], removed: &Leavers, is_forced: bool) -> Result<(), String> {
+    async fn stop_and_remove(
+        &mut self,
+        members: &[MemberRow],
+        removed: &Leavers,
+        is_forced: bool,
+    ) -> Result<(), String> {
         let is_removed = |member: &&MemberRow| removed.contains(&member.address());
         let is_far = |member: &&MemberRow| is_datacenter_leaving(member, members, removed);
         if members.iter().any(|member| is_far(&member)) {

@@ -15,14 +15,12 @@ pub struct OpenPort {
 }
 
 impl OpenPort {
-    const ALL: [OpenPort; 1] = [
-        OpenPort {
-            option: "dyn_listen",
-            risk: "any host that reaches dyn_listen can read and write all keys, without a password",
-            remedy: "use TLS between nodes, or set peer_allow to members",
-            is_open: |config| !is_loopback(&config.dyn_listen) && !config.restricts_peers(),
-        },
-    ];
+    const ALL: [OpenPort; 1] = [OpenPort {
+        option: "dyn_listen",
+        risk: "any host that reaches dyn_listen can read and write all keys, without a password",
+        remedy: "use TLS between nodes, or set peer_allow to members",
+        is_open: |config| !is_loopback(&config.dyn_listen) && !config.restricts_peers(),
+    }];
 }
 
 fn is_loopback(listener: &HostPort) -> bool {

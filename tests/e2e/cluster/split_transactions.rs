@@ -123,7 +123,7 @@ fn a_change_of_any_watched_key_stops_all_parts() {
     };
     let ([one, other], mut client, mut writer) = (keys(&cluster), cluster.client(0), cluster.client(3));
     let (both, lines) = (format!("{one} {other}"), [format!("INCR {one}"), format!("INCR {other}")]);
-    for (watched, lines) in [(&one, &lines[..]), (&other, &lines[..1]), (&both, &lines[..]), (&both, &lines[1..])] {
+    for (watched, lines) in [(&one, &lines[..]), (&other, &lines[..1]), (&other, &lines[..])] {
         let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
         for changed in watched.split(' ').map(Some).chain([None]) {
             client.ask(&format!("DEL {both}"));
@@ -142,7 +142,19 @@ fn a_change_of_any_watched_key_stops_all_parts() {
 }
 
 #[test]
-fn clients_that_watch_keys_of_two_owners_lose_no_update() {
+fn watched_keys_need_one_owner() {
+    let Some(cluster) = Cluster::start(Shape::log(1, 2, 2).line(OPTION)) else { return };
+    let ([one, other], mut client) = (keys(&cluster), cluster.client(0));
+    for (before, watched) in [("PING".to_owned(), format!("{one} {other}")), (format!("WATCH {one}"), other.clone())] {
+        assert!(!client.ask(&before).is_error());
+        assert!(client.ask(&format!("WATCH {watched}")).text().contains("belong to different nodes"));
+        assert_eq!(transact(&mut client, &[&format!("INCR {one}")]).elements(), [], "{before}");
+    }
+    assert_eq!(client.ask(&format!("EXISTS {one}")), Value::Integer(0));
+}
+
+#[test]
+fn clients_that_watch_a_key_and_write_keys_of_two_owners_lose_no_update() {
     let Some(cluster) = Cluster::start(Shape::log(1, 2, 2).line(OPTION).line("write_consistency: dc_quorum")) else {
         return;
     };

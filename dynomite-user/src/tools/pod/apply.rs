@@ -142,7 +142,9 @@ async fn after(release: &Release, api: &Api) -> anyhow::Result<()> {
             Step::Evict(pod) => api.evict(pod).await.map(|()| format!("Pod {} restarts.", pod.name)),
             Step::Remove(dropped) => {
                 check_removal(&members, &dropped)?;
-                take_out(&mut run, &members, &dropped, true).await.map(|()| "The dropped members are removed.".to_owned())
+                take_out(&mut run, &members, &dropped, true)
+                    .await
+                    .map(|()| "The dropped members are removed.".to_owned())
             }
             Step::Finish => return finish(&mut run, members, has_token).await,
         };

@@ -37,7 +37,11 @@ mod tests {
         ] {
             let topology = sketch(ring);
             let is_reached = |node: &Node| away.split(' ').all(|name| name != node.name);
-            assert_eq!(stays(&topology, topology.node(PeerId(removed)).unwrap(), is_reached), expected, "{ring}, {away}");
+            assert_eq!(
+                stays(&topology, topology.node(PeerId(removed)).unwrap(), is_reached),
+                expected,
+                "{ring}, {away}"
+            );
         }
     }
 }

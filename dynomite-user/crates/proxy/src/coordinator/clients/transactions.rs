@@ -278,11 +278,7 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) -> Admission {
-        let state =
-            self.clients.get(client.0 as usize).and_then(Option::as_ref).filter(|_| is_watched && self.has_log());
-        let watched = state.into_iter().flat_map(|state| &state.logged.guards).map(|guard| self.token(guard.key()));
-        let has_split_watch = self.settings.route.splits_transactions && self.are_in_several_shards(watched);
-        if (transaction.is_split || has_split_watch) && !self.is_served_alone(client) {
+        if transaction.is_split && !self.is_served_alone(client) {
             let Some(state) = client_mut(&mut self.clients, client) else { return Admission::Accepted };
             let guards = if is_watched { std::mem::take(&mut state.logged.guards) } else { Vec::new() };
             if is_watched {

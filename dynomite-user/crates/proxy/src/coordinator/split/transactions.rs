@@ -1,7 +1,7 @@
 //! Transactions whose keys have several owners, with `split_transactions`. Each owner executes its part as a transaction.
 //!
-//! After WATCH the parts go one after the other. The owners of watched keys check them, and the last of these executes its part in the
-//! same step. So nothing is executed if a watched key has changed before.
+//! After WATCH the parts go one after the other. The watched keys have one owner, which checks them and executes its part in the
+//! first step. So nothing is executed if a watched key has changed.
 
 use std::collections::VecDeque;
 
@@ -9,7 +9,7 @@ use dynomite_base::{Moment, Stat};
 use dynomite_log::call::Guard;
 use dynomite_protocol::resp::encode::Version;
 use dynomite_protocol::resp::parts::{Part, Places};
-use dynomite_protocol::resp::state::{EXEC, MULTI, Transaction};
+use dynomite_protocol::resp::state::Transaction;
 use dynomite_protocol::resp::{parts, transaction};
 use dynomite_protocol::{Kind, Reply};
 use dynomite_ring::{Reach, Token, together};
@@ -25,11 +25,11 @@ use crate::coordinator::split::fragments::{Fragments, Join, join_mut};
 /// The calls of a transaction with watched keys that are not answered yet.
 pub(crate) struct Guarded {
     places: Places,
-    /// Each call with the number of its part. A mere check has none.
-    steps: VecDeque<(Option<usize>, Prepared)>,
+    /// Each call with the number of its part.
+    steps: VecDeque<(usize, Prepared)>,
     /// The part of the call in progress.
-    current: Option<usize>,
-    /// So many of the next replies are from calls with guards.
+    current: usize,
+    /// The part whose call has the guards.
     guarded: usize,
 }
 
@@ -44,10 +44,9 @@ impl Coordinator {
     ) {
         let (frames, mut shapes) = transaction.into_frames();
         let frames = if self.has_log() { frames } else { self.exact_transaction(frames, now, effects) };
-        let watched: Vec<Token> = guards.iter().map(|guard| self.token(guard.key())).collect();
-        let (groups, _) =
-            together(&self.topology, self.tokens_of(&frames).into_iter().chain(watched.iter().copied()), Reach::All);
-        let ((parts, places), watched_count) = (parts::divide(&frames, &groups), watched.len());
+        let watched = guards.first().map(|guard| self.token(guard.key()));
+        let (groups, _) = together(&self.topology, self.tokens_of(&frames).into_iter().chain(watched), Reach::All);
+        let (parts, places) = parts::divide(&frames, &groups);
         // Plain replication refuses some transactions, so all parts are checked before the first one is sent.
         let mut planned = Vec::new();
         for part in if self.has_log() { &[] } else { &parts[..] } {
@@ -59,12 +58,11 @@ impl Coordinator {
         self.stats.add(Stat::fragments, parts.len() as u64);
 
         let count = parts.len();
-        let guards = guards.into_iter().zip(watched).zip(&groups[groups.len() - watched_count..]);
-        let (join, parts) = match watched_count {
-            0 => (Join::Parts(places), parts),
-            _ => {
-                let guards = guards.map(|((guard, token), group)| (*group as usize, token, guard)).collect();
-                (Join::Guarded(Box::new(self.plan_guarded(client, (parts, places), guards))), Vec::new())
+        let (join, parts) = match watched.zip(groups.last()) {
+            None => (Join::Parts(places), parts),
+            Some((token, group)) => {
+                let guarded = self.plan_guarded(client, (parts, places), (*group as usize, token, guards));
+                (Join::Guarded(Box::new(guarded)), Vec::new())
             }
         };
         let Some(state) = client_mut(&mut self.clients, client) else { return };
@@ -96,40 +94,21 @@ impl Coordinator {
         }
     }
 
-    /// `guards` has each guard with the number of its part and the token of its key.
+    /// `guarded`: the number of the part whose owner has the watched keys. `token` is that of one of them.
     fn plan_guarded(
         &mut self,
         client: ClientId,
-        (parts, places): (Vec<Part>, Places),
-        guards: Vec<(usize, Token, Guard)>,
+        (mut parts, places): (Vec<Part>, Places),
+        (guarded, token, guards): (usize, Token, Vec<Guard>),
     ) -> Guarded {
-        let is_empty = |number: usize| parts[number].replies == 2;
-        // Clients that watch and write the same keys choose the same owner, which lets only one of them pass.
-        let decisive =
-            guards.iter().min_by_key(|(number, token, _)| (is_empty(*number), *token)).map(|(number, ..)| *number);
-        let (mut checks, mut writes) = (Vec::new(), VecDeque::new());
-        for (number, part) in parts.iter().enumerate() {
-            let own = guards.iter().filter(|(one, ..)| *one == number);
-            let token = own.clone().map(|(_, token, _)| *token).chain(self.tokens_of(&part.frames)).next();
-            let own: Vec<Guard> = own.map(|(.., guard)| guard.clone()).collect();
-            if Some(number) == decisive {
-                let prepared = self.prepare_transaction(client, token, part.frames.clone(), own);
-                prepared.into_iter().for_each(|prepared| writes.push_front((Some(number), prepared)));
-                continue;
-            }
-            if !own.is_empty() {
-                checks.extend(
-                    self.prepare_transaction(client, token, [MULTI, EXEC].concat(), own).map(|check| (None, check)),
-                );
-            }
-            if !is_empty(number) {
-                writes.extend(
-                    self.prepare_transaction(client, token, part.frames.clone(), Vec::new())
-                        .map(|write| (Some(number), write)),
-                );
-            }
+        let first = self.prepare_transaction(client, Some(token), std::mem::take(&mut parts[guarded].frames), guards);
+        let mut steps: VecDeque<_> = first.into_iter().map(|prepared| (guarded, prepared)).collect();
+        for (number, part) in parts.into_iter().enumerate().filter(|(number, _)| *number != guarded) {
+            let token = self.tokens_of(&part.frames).first().copied();
+            let prepared = self.prepare_transaction(client, token, part.frames, Vec::new());
+            steps.extend(prepared.map(|prepared| (number, prepared)));
         }
-        Guarded { places, guarded: checks.len() + 1, steps: checks.into_iter().chain(writes).collect(), current: None }
+        Guarded { places, steps, current: guarded, guarded }
     }
 
     fn take_guarded_step(&mut self, parent: Ticket, now: Moment) {
@@ -154,11 +133,10 @@ impl Coordinator {
             return;
         };
         let Fragments { join: Join::Guarded(guarded), replies, .. } = &mut **fragments else { return };
-        if guarded.guarded > 0 && !transaction::is_executed(reply.frame) {
+        if guarded.current == guarded.guarded && !transaction::is_executed(reply.frame) {
             return self.close(parent, reply, now, effects);
         }
-        guarded.guarded = guarded.guarded.saturating_sub(1);
-        guarded.current.into_iter().for_each(|part| replies[part] = reply.frame.to_vec());
+        replies[guarded.current] = reply.frame.to_vec();
         if !guarded.steps.is_empty() {
             return self.take_guarded_step(parent, now);
         }

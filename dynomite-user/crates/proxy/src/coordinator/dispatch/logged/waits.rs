@@ -39,7 +39,8 @@ impl Coordinator {
         let watched =
             client_mut(&mut self.clients, client).and_then(|state| state.watched_token()).filter(|_| is_watch);
         let is_split = self.are_in_several_shards(request.keys().map(|key| self.token(key)).chain(watched));
-        if is_split && !(self.settings.route.splits_transactions && (is_watch || Turns::suit(request))) {
+        // No owner can check the keys of another one atomically with its writes.
+        if is_split && (is_watch || !self.settings.route.splits_transactions || !Turns::suit(request)) {
             client_mut(&mut self.clients, client)
                 .filter(|_| is_watch)
                 .into_iter()
