@@ -7,6 +7,7 @@ use anyhow::{Context as _, bail, ensure};
 
 use super::manifest::{FORMAT, Manifest, Range};
 use super::{copy, modules, say, snapshot};
+use crate::admin::decommission::{self, Leavers};
 use crate::admin::rolling;
 use crate::admin::status::{self, MemberRow};
 use crate::config::Config;
@@ -20,13 +21,16 @@ pub struct Args {
     /// The rack of this datacenter that is saved [default: that of the node of -c]
     #[arg(long)]
     pub(super) rack: Option<String>,
+    /// Save the rack although most replicas of a datacenter are out of reach, so that it may lack their writes
+    #[arg(long)]
+    pub(super) force: bool,
 }
 
 pub fn run(args: &Args, config: &Config) -> anyhow::Result<()> {
     let (directory, rack) = (&args.directory, args.rack.as_ref().unwrap_or(&config.rack));
     let is_used = fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some());
     ensure!(!is_used, "{} is not empty", directory.display());
-    let members = complete_rack(config, rack)?;
+    let members = complete_rack(config, rack, args.force)?;
     private_files::create_directory(directory).with_context(|| directory.display().to_string())?;
     save(args, config, rack, &members).with_context(|| format!("the backup in {} is incomplete", directory.display()))
 }
@@ -54,7 +58,10 @@ fn save(args: &Args, config: &Config, rack: &str, members: &[MemberRow]) -> anyh
         results.collect::<anyhow::Result<Vec<Range>>>()
     })?;
     let place = |member: &MemberRow| (member.address(), member.tokens.clone());
-    ensure!(complete_rack(config, rack)?.iter().map(place).eq(members.iter().map(place)), "the ring has changed");
+    ensure!(
+        complete_rack(config, rack, args.force)?.iter().map(place).eq(members.iter().map(place)),
+        "the ring has changed"
+    );
     let manifest = Manifest {
         format: FORMAT,
         created,
@@ -76,12 +83,13 @@ fn save(args: &Args, config: &Config, rack: &str, members: &[MemberRow]) -> anyh
             "The datastores have the module {name}. `restore` needs its file on its host, or the option --module FILE."
         );
     }
-    say!("The backup of {}/{rack} in {} is complete.", config.datacenter, directory.display());
+    let state = if args.force { "is saved, and may lack the writes of members that are down" } else { "is complete" };
+    say!("The backup of {}/{rack} in {} {state}.", config.datacenter, directory.display());
     Ok(())
 }
 
 /// Returns the members of a rack if all of them have current data.
-fn complete_rack(config: &Config, rack: &str) -> anyhow::Result<Vec<MemberRow>> {
+fn complete_rack(config: &Config, rack: &str, is_forced: bool) -> anyhow::Result<Vec<MemberRow>> {
     let listen = &config.stats_listen;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut members =
@@ -99,11 +107,20 @@ fn complete_rack(config: &Config, rack: &str) -> anyhow::Result<Vec<MemberRow>> 
         let caught_up = rolling::until(lag, (listen.local_host(), listen.port), rolling::SETTLE_TIMEOUT);
         members = runtime.block_on(caught_up).unwrap_or(members);
     }
+    // A member's lag is known only to the replicas that have the missing writes.
+    let down = members.iter().filter(|member| member.seen.as_deref() == Some("DOWN"));
+    let down: Leavers = down.map(MemberRow::address).collect();
+    let may_lack_writes = decommission::risk_of_removal(&members, &down).is_some();
     members.retain(is_saved);
     ensure!(!members.is_empty(), "datacenter {} has no rack {rack}", config.datacenter);
     let reasons =
         members.iter().filter_map(|member| Some(format!("{} {}", member.address(), member.why_not_current()?)));
     let reasons = reasons.collect::<Vec<_>>().join("; ");
     ensure!(reasons.is_empty(), "{reasons}: wait, or choose another rack with --rack");
+    ensure!(
+        is_forced || !may_lack_writes,
+        "this node does not reach {}, so the rack may lack acknowledged writes: wait, or save it as it is with --force",
+        Vec::from_iter(down).join(", ")
+    );
     Ok(members)
 }

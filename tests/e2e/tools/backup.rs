@@ -118,6 +118,24 @@ fn a_damaged_backup_changes_nothing() {
 
 /// A release must read what earlier ones have stored.
 #[test]
+fn a_rack_that_may_be_cut_off_is_saved_only_by_force() {
+    for (shape, up) in [(Shape::log(2, 1, 1), 1), (Shape::log(1, 3, 1), 1), (Shape::log(1, 3, 1), 2)] {
+        let Some(mut cluster) = start(shape, true) else { return };
+        let (directory, file) = (tempfile::tempdir().unwrap(), cluster.members[0].node.write_configuration());
+        let backup = format!("backup {}", directory.path().display());
+        cluster.members[up..].iter_mut().for_each(|member| member.node.kill());
+        dynomite_tests::until("they are missed", || cluster.members[0].node.stat("peers_up") == up as u64 - 1);
+        if up == 2 {
+            assert!(run(&file, &backup, 0).contains("is complete"));
+        } else {
+            assert!(run(&file, &backup, 1).contains("may lack acknowledged writes"));
+            assert!(run(&file, &format!("{backup} --force"), 0).contains("may lack the writes"));
+        }
+        assert!(directory.path().join("SHA256SUMS").exists());
+    }
+}
+
+#[test]
 fn a_backup_of_format_1_is_restored() {
     let Some(cluster) = start(Shape::log(1, 2, 1), true) else { return };
     let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/tools/samples/backup-1");

@@ -28,7 +28,7 @@ pub fn save(runtime: &Runtime, release: &Release, directory: &Path, keep: NonZer
     if place.exists() {
         fs::remove_dir_all(&place)?;
     }
-    backup::run(&backup::Args { directory: place.clone(), rack: Some(rack[0].rack.clone()) }, &config)?;
+    backup::run(&backup::Args { directory: place.clone(), rack: Some(rack[0].rack.clone()), force: false }, &config)?;
     fs::rename(place, directory.join(&name))?;
     fs::File::open(directory)?.sync_all()?;
     for old in names(directory)?.iter().rev().filter(|other| **other != name).skip(keep.get() - 1) {
