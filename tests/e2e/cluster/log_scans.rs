@@ -1,5 +1,7 @@
 //! KEYS, SCAN and DBSIZE at quorum levels see every write that was acknowledged before them.
 
+use std::collections::BTreeSet;
+
 use dynomite_tests::resp::{walk, words};
 use dynomite_tests::{Client, Cluster, Lan, Shape, Value, until};
 
@@ -89,4 +91,20 @@ fn a_minority_answers_only_at_dc_one() {
     }
     assert_eq!(alone.ask("DYNO_CONFIG:CONN_CONSISTENCY dc_one"), Value::ok());
     assert_eq!(alone.ask("DBSIZE"), Value::Integer(0));
+}
+
+#[test]
+fn randomkey_finds_the_keys_of_every_owner() {
+    for shape in [at_quorum(Shape::log(1, 2, 2)), Shape::plain(1, 1, 3)] {
+        let Some(cluster) = Cluster::start(shape) else { return };
+        let mut client = cluster.client(0);
+        let key_of = |member| (0..).map(|number| format!("k{number}")).find(|key| cluster.owners(key)[0] == member);
+        let [own, other] = [0, 1].map(|member| key_of(member).unwrap());
+        assert_eq!(client.ask("RANDOMKEY"), Value::Null);
+        assert_eq!(client.ask(&format!("SET {other} v")), Value::ok());
+        assert_eq!(client.ask("RANDOMKEY").text(), other);
+        assert_eq!(client.ask(&format!("SET {own} v")), Value::ok());
+        let found: BTreeSet<String> = (0..60).map(|_| client.ask("RANDOMKEY").text()).collect();
+        assert_eq!(found, BTreeSet::from([own, other]));
+    }
 }

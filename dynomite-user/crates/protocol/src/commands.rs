@@ -336,6 +336,8 @@ pub enum Across {
     Flags,
     /// The reply of a node at which a script was running, if there is one (`script kill`).
     Killed,
+    /// One of the replies that are not nil (`randomkey`).
+    Any,
     /// A cursor that visits all owners (`scan`).
     Cursor,
     /// memcached `get`: VALUE blocks in the order of the keys, then one END.

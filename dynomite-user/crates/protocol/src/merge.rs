@@ -20,6 +20,8 @@ pub struct Merge {
     /// The request, if its keys are needed again (memcached's replies omit missing keys).
     request: Vec<u8>,
     words_before_keys: usize,
+    /// Chooses the reply for `Across::Any`.
+    seed: usize,
 }
 
 /// The error for replies of owners that do not have the expected type.
@@ -31,13 +33,19 @@ impl Merge {
         Merge::places(across, Vec::new())
     }
 
+    /// `seed` must vary between requests.
+    #[must_use]
+    pub fn seeded(self, seed: usize) -> Merge {
+        Merge { seed, ..self }
+    }
+
     pub(super) fn places(across: Across, places: Vec<u32>) -> Merge {
-        Merge { across, places, request: Vec::new(), words_before_keys: 0 }
+        Merge { across, places, request: Vec::new(), words_before_keys: 0, seed: 0 }
     }
 
     pub(super) fn values(request: &Request<'_>, places: Vec<u32>) -> Merge {
         let words_before_keys = request.args as usize - places.len().min(request.args as usize);
-        Merge { across: Across::Values, places, request: request.frame.to_vec(), words_before_keys }
+        Merge { across: Across::Values, places, request: request.frame.to_vec(), words_before_keys, seed: 0 }
     }
 
     /// Appends the combined reply. `replies` are those of the fragments, in order, each complete and in RESP2. If one
@@ -63,6 +71,7 @@ impl Merge {
             Across::Union => union(replies, out),
             Across::Counts => counts(replies, out),
             Across::Flags => flags(replies, out),
+            Across::Any => any(replies, self.seed, out),
             _ => replies.first().map(|reply| out.extend_from_slice(reply)),
         };
         if merged.is_none() {
@@ -80,6 +89,13 @@ impl Merge {
         }
         elements.iter().all(|left| left.rest.is_empty()).then_some(())
     }
+}
+
+fn any(replies: &[&[u8]], seed: usize, out: &mut Vec<u8>) -> Option<()> {
+    let mut found = replies.iter().filter(|reply| !reply.starts_with(b"$-1"));
+    let chosen = seed.checked_rem(found.clone().count()).and_then(|at| found.nth(at));
+    out.extend_from_slice(chosen.or(replies.first())?);
+    Some(())
 }
 
 fn sum(replies: &[&[u8]], out: &mut Vec<u8>) -> Option<()> {
@@ -264,6 +280,8 @@ mod tests {
             b"*2\r\n$1\r\na\r\n$1\r\nb\r\n",
         );
         check(Across::Concat, &[b"*0\r\n"], b"*0\r\n");
+        check(Across::Any, &[b"$-1\r\n", b"$1\r\na\r\n"], b"$1\r\na\r\n");
+        check(Across::Any, &[b"$-1\r\n", b"$-1\r\n"], b"$-1\r\n");
         check(Across::Sum, &[b":3\r\n", b":4\r\n"], b":7\r\n");
         check(Across::Ok, &[b"+OK\r\n", b"+OK\r\n"], b"+OK\r\n");
         check(Across::Ok, &[b"+OK\r\n", b"-READONLY no\r\n"], b"-READONLY no\r\n");

@@ -261,7 +261,7 @@ pub(super) const ROWS: &[Command] = &[
     write("pexpireat", -3, ONE).c(2, 2).fast(),
     read("pexpiretime", 2, ONE).fast().with(Flags::MILLISECONDS),
     read("pttl", 2, ONE).c(1, 1).fast().with(Flags::MILLISECONDS),
-    local("randomkey", 1),
+    read("randomkey", 1, NONE).routing(EVERY_OWNER).across(Across::Any),
     write("rename", 3, TWO),
     write("renamenx", 3, TWO).led(Replay::Unconditional("RENAME", OK)),
     write("restore", -4, ONE).with(Flags::OVERWRITES).c(3, 3).fast().ttl(Ttl::BeforeDump).with(Flags::DANGEROUS),

@@ -1,4 +1,4 @@
-//! Reads of every owner: KEYS, DBSIZE, one step of a SCAN. Each owner of one rack is asked for its share of the keys.
+//! Reads of every owner: KEYS, DBSIZE, RANDOMKEY, one step of a SCAN. Each owner of one rack is asked for its share of the keys.
 //! If one of them fails, another replica is asked for that share.
 //! Owns: which node is asked for which share.
 //!
@@ -231,7 +231,7 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
-        let scan = match self.plan_scan(request, client.0, effects) {
+        let scan = match self.plan_scan(request, client.0, now, effects) {
             Ok(scan) => scan,
             Err(why) => {
                 self.refuse(client, request, &why, effects);
@@ -245,14 +245,20 @@ impl Coordinator {
         (0..count as u32).for_each(|number| self.begin_share(parent, number, now, effects));
     }
 
-    fn plan_scan(&self, request: &Request<'_>, lane: u32, effects: &impl Effects) -> Result<OwnerScan, String> {
+    fn plan_scan(
+        &self,
+        request: &Request<'_>,
+        lane: u32,
+        now: Moment,
+        effects: &impl Effects,
+    ) -> Result<OwnerScan, String> {
         let state = self.clients.get(lane as usize).and_then(Option::as_ref);
         let (needs_barriers, is_own) =
             (state.is_some_and(|state| self.reads_by_leader(state)), self.shows_own_keys(request));
         let yields = match request.command.across {
             _ if is_own => ScanMerge::Own,
             Across::Cursor => ScanMerge::Step(Cursor::read(request).unwrap_or(Cursor::START)),
-            across => ScanMerge::All(Merge::whole(across)),
+            across => ScanMerge::All(Merge::whole(across).seeded(now.micros_since(Moment(0)) as usize)),
         };
         let mut racks = self.racks_to_scan(request, lane, effects)?;
         // The leaders of another datacenter may lack the writes of this one.
