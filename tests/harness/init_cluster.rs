@@ -1,4 +1,4 @@
-//! The cluster of the manual as a `Cluster`: three racks of two nodes, from the files of `init --tls --password`.
+//! The cluster of the manual as a `Cluster`: three racks of two nodes, from the files of `init`.
 
 use std::path::PathBuf;
 use std::sync::Arc;

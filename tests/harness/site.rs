@@ -40,7 +40,7 @@ impl Site {
     pub fn init(&self, nodes: usize) -> Vec<Host> {
         let hosts: Vec<Host> = (0..3 * nodes).map(|_| Host::fresh()).collect();
         let mut line = format!(
-            "--tls --password --set kernel.mode=off --set listen={{host}}:{CLIENT_PORT} \
+            "--set kernel.mode=off --set listen={{host}}:{CLIENT_PORT} \
              --set stats_listen={{host}}:{STATS_PORT} --set servers={{host}}:{DATASTORE_PORT}:1"
         );
         hosts.iter().enumerate().for_each(|(at, host)| line.extend([format!(" dc/r{}={}", at / nodes, host.0)]));

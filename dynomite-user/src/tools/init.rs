@@ -33,12 +33,21 @@ pub struct Args {
     /// The hosts of a rack, such as dc1/rack1=10.0.1.1,10.0.1.2
     #[arg(value_name = "DATACENTER/RACK=HOSTS")]
     racks: Vec<String>,
-    /// Create a CA and certificates for the links between nodes
+    /// Create a CA and certificates for the links between nodes; this is the default
     #[arg(long)]
     tls: bool,
-    /// Create a password for clients and datastores
+    /// Link the nodes in plaintext; any host that reaches dyn_listen can then read and write all keys
+    #[arg(long, conflicts_with = "tls")]
+    no_tls: bool,
+    /// Create a password for clients and datastores; this is the default, but memcached has none
     #[arg(long)]
     password: bool,
+    /// Take the password from the only line of this file
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// Serve every host that reaches a node, without a password
+    #[arg(long, conflicts_with_all = ["password", "password_file"])]
+    no_password: bool,
     /// The kind of the datastores [default: redis]
     #[arg(long, value_enum)]
     datastore: Option<Datastore>,
@@ -90,13 +99,14 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let mut before = read_plan(&root)?;
     let mut plan = match &before {
         Some(plan) => {
-            let is_same = (!args.tls || plan.tls)
-                && (!args.password || plan.password)
+            let is_same = !(if plan.tls { args.no_tls } else { args.tls })
+                && !(if plan.password { args.no_password } else { args.password })
+                && args.password_file.is_none()
                 && args.datastore.is_none_or(|kind| (kind == Datastore::Memcached) == plan.has_memcached())
                 && args.workload.is_none_or(|workload| workload == plan.workload);
             ensure!(
                 is_same && args.name.as_ref().is_none_or(|name| *name == plan.name),
-                "--tls, --password, --datastore, --workload and --name cannot change the cluster in {}",
+                "the options for TLS and the password, --datastore, --workload and --name cannot change the cluster in {}",
                 root.display()
             );
             plan.clone()
@@ -132,6 +142,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     plan.add(&args.racks)?;
     if before.is_none() {
         plan.choose_defaults(args.datastore);
+        let has_own = ["requirepass", "requirepass_file"].iter().any(|option| plan.options.contains_key(*option));
+        plan.password |= !args.no_password && !has_own && !plan.has_memcached();
     }
     ensure!(!plan.nodes.is_empty(), "a cluster needs hosts, such as dc1/rack1=10.0.1.1,10.0.1.2");
     let has_new_hosts = plan.nodes.len() > known || !replaced.is_empty();
@@ -144,8 +156,14 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         return Ok(());
     }
 
-    let (mut secrets, mut texts) =
-        (if before.is_none() { Secrets::create(&plan)? } else { Secrets::read(&plan, &root) }, Texts::new());
+    let (mut secrets, mut texts) = (
+        if before.is_none() {
+            Secrets::create(&plan, args.password_file.as_deref())?
+        } else {
+            Secrets::read(&plan, &root)
+        },
+        Texts::new(),
+    );
     let rotate = |what| secrets.rotate((what, args.step), &mut plan, (&root, args.force), &mut texts);
     let next_steps = args.rotate.map(rotate).transpose()?;
     for node in plan.nodes.iter().filter(|_| is_change && !options.is_empty()) {
@@ -276,8 +294,8 @@ fn new_plan(args: &Args, root: &Path) -> anyhow::Result<Plan> {
     Ok(Plan {
         format: FORMAT,
         name,
-        tls: args.tls,
-        password: args.password,
+        tls: !args.no_tls,
+        password: args.password || args.password_file.is_some(),
         admin_token: true,
         bind: Bind::Ipv4,
         workload,

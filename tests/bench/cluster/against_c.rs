@@ -33,7 +33,7 @@ fn start_c(
     Ok((server_at(name, (nodes, FOLLOWER), &datastores, rest), datastores))
 }
 
-/// Starts the cluster of `init --tls --password`, and returns a follower.
+/// Starts the cluster of `init`, and returns a follower.
 fn start_secure(site: &mut Site) -> Result<Server> {
     let hosts = site.init(1);
     site.start_healthy(&hosts).context("redis-server is needed")?;

@@ -24,7 +24,8 @@ pub fn options(args: &Args, directory: &Path) -> Result<Vec<String>> {
     let (hosts, directory) = ([(); 3].map(|()| Host::fresh().0.to_string()), directory.join("bench"));
     let racks = hosts.iter().enumerate().map(|(rack, host)| format!("dc/rack{rack}={host}"));
     let program = args.dynomite.as_deref().map_or_else(dynomite, absolute);
-    let output = Command::new(program).arg("init").arg(&directory).args(racks).output()?;
+    let output =
+        Command::new(program).arg("init").arg(&directory).args(["--no-tls", "--no-password"]).args(racks).output()?;
     ensure!(output.status.success(), "init fails: {}", String::from_utf8_lossy(&output.stderr));
     let text = fs::read_to_string(directory.join(&hosts[0]).join("dynomite.yml"))?;
     let lines = text.lines().filter_map(|line| line.strip_prefix("  "));

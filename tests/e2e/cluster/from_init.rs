@@ -1,4 +1,4 @@
-//! The checks of client features, on the cluster that users run: three racks of two nodes from `init --tls --password`.
+//! The checks of client features, on the cluster that users run: three racks of two nodes from `init`.
 //! The checks of a test share one cluster.
 
 use dynomite_tests::{Cluster, Value};

@@ -27,7 +27,7 @@ healthy() { [[ $(dynomite admin check --wait) = *"The cluster is healthy: $1 mem
 
 # Starts three racks of one node.
 create() {
-  dynomite init cluster --tls --password dc1/rack1=127.0.1.1 dc1/rack2=127.0.2.1 dc1/rack3=127.0.3.1
+  dynomite init cluster dc1/rack1=127.0.1.1 dc1/rack2=127.0.2.1 dc1/rack3=127.0.3.1
   export REDISCLI_AUTH=$(cat cluster/password)
   on 127.0.1.1
   for host in 127.0.{1,2,3}.1; do run_host $host; done

@@ -18,7 +18,10 @@ fn hosts_whose_own_names_lead_to_loopback_form_a_cluster() {
     let root = tempfile::tempdir().unwrap();
     let site = Site::new(root.path().join("c"));
     let options = format!("--set kernel.mode=off --set state_directory={}", root.path().display());
-    let said = site.init_with(&format!("{options} --set servers=store:{DATASTORE_PORT}:1 d/r0=n0 d/r1=n1 d/r2=n2"), 0);
+    let said = site.init_with(
+        &format!("{options} --no-tls --no-password --set servers=store:{DATASTORE_PORT}:1 d/r0=n0 d/r1=n1 d/r2=n2"),
+        0,
+    );
     assert!(said.contains("Warning: any host that reaches dyn_listen") && !said.contains("stats_listen"), "{said}");
     let on_host = |at: usize, line: &str| {
         let mut command = lan.machines()[at].1.command(Path::new("unshare"));

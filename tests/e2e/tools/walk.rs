@@ -54,14 +54,16 @@ fn init_keeps_what_it_has_written_and_writes_nothing_after_an_error() {
         ("d/r=a --set tokens=1", "chooses this"),
         ("d/r=a --password --set requirepass=abc", "\"requirepass_file\" excludes \"requirepass\""),
         ("--tls", "needs hosts"),
+        ("d/r=a --password-file /nonexistent", "--password-file names /nonexistent"),
     ] {
         assert!(init(arguments, 1).contains(error) && !cluster.exists(), "{arguments}");
     }
-    init("d/r1=a d/r2=b --password", 0);
+    init("d/r1=a d/r2=b", 0);
     assert_eq!(fs::metadata(cluster.join("a/password")).unwrap().permissions().mode() & 0o777, 0o600);
     fs::write(cluster.join("a/dynomite.yml"), "edited").unwrap();
-    assert!(init("d/r1=c --datastore memcached", 1).contains("cannot change the cluster"));
-    assert!(init("d/r1=c --tls", 1).contains("cannot change the cluster"));
+    for option in ["--datastore memcached", "--no-tls", "--no-password", "--password-file other"] {
+        assert!(init(&format!("d/r1=c {option}"), 1).contains("cannot change the cluster"), "{option}");
+    }
     assert!(init("d/r1=a d/r2=b", 0).contains("nothing was written"));
     assert!(init("d/r1=c", 0).contains("c/dynomite.yml"));
     assert!(init("d/r2=e", 0).contains("e/dynomite.yml"));
@@ -70,6 +72,33 @@ fn init_keeps_what_it_has_written_and_writes_nothing_after_an_error() {
     assert_eq!((read("a/dynomite.yml"), read("e/password")), ("edited".to_owned(), read("a/password")));
     let installations = ["c", "e"].map(|host| read(&format!("{host}/dynomite.yml")).lines().next().unwrap().to_owned());
     assert!(installations[0].starts_with("# installation ") && installations[0] != installations[1]);
+}
+
+#[test]
+fn a_new_cluster_has_tls_and_a_password_and_added_hosts_follow_their_cluster() {
+    let given = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&given, "\u{feff}s3cret word\r\n").unwrap();
+    let takes_over = format!("--password-file {}", given.path().display());
+    for (options, has_tls, has_password) in [
+        ("--name default", true, true),
+        ("--tls --password", true, true),
+        ("--no-tls", false, true),
+        ("--no-password", true, false),
+        ("--set requirepass=own", true, false),
+        ("--datastore memcached", true, false),
+        (&takes_over, true, true),
+    ] {
+        let root = tempfile::tempdir().unwrap();
+        for hosts in [&format!("d/r1=a {options}"), "d/r2=b"] {
+            run(Path::new("unused"), &format!("init --force {} {hosts}", root.path().display()), 0);
+        }
+        for host in ["a", "b"].map(|host| root.path().join(host)) {
+            let read = |name| fs::read_to_string(host.join(name)).unwrap_or_default();
+            let has = ["peer_tls:", "requirepass_file:"].map(|option| read("dynomite.yml").contains(option));
+            assert_eq!(has, [has_tls, has_password], "{options}");
+            assert_eq!(read("password") == "s3cret word\n", options == takes_over, "{options}");
+        }
+    }
 }
 
 #[test]

@@ -72,11 +72,13 @@ pub struct Secrets {
 }
 
 impl Secrets {
-    pub fn create(plan: &Plan) -> anyhow::Result<Secrets> {
+    pub fn create(plan: &Plan, password_file: Option<&Path>) -> anyhow::Result<Secrets> {
         let mut secrets = Secrets::default();
         secrets.set(TOKEN, random_hex::<16>()? + "\n");
         if plan.password {
-            secrets.set(PASSWORD, random_hex::<16>()? + "\n");
+            let given =
+                password_file.map(Passwords::read).transpose().map_err(|why| anyhow!("--password-file {why}"))?;
+            secrets.set(PASSWORD, given.map_or_else(random_hex::<16>, |given| Ok(given.current))? + "\n");
         }
         if plan.tls {
             let created = authority::create(&plan.name)?;
@@ -192,8 +194,8 @@ impl Secrets {
         texts: &mut Texts,
     ) -> anyhow::Result<String> {
         match what {
-            Rotation::Password => ensure!(plan.password, "the cluster was created without --password"),
-            Rotation::Certificates | Rotation::Ca => ensure!(plan.tls, "the cluster was created without --tls"),
+            Rotation::Password => ensure!(plan.password, "the cluster was created without a password"),
+            Rotation::Certificates | Rotation::Ca => ensure!(plan.tls, "the cluster was created without TLS"),
         }
         let nodes = plan.nodes.clone();
         let require = |state: &str, is_met: &dyn Fn(&api::Credentials) -> bool| {
