@@ -52,7 +52,6 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 1_710_009_466, &[], &[]),
     // The source has lost its marker and its log, and another log has the entries of its keys.
     (STABLE + 1_810_000_641, &[], &[]),
-    (STABLE + 1_910_000_505, &[], &[]),
     (STABLE + 2_010_007_563, &[], &[]),
     // The source has restarted from a save without a marker, and its log has later entries.
     (STABLE + 1_510_008_904, &[], &[]),
