@@ -7,6 +7,7 @@ use super::ReplicaState;
 use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::model::entry::Entry;
+use crate::model::history::Span;
 use crate::model::marker::Marker;
 use crate::model::members::Member;
 use crate::model::position::{NodeId, Vector};
@@ -23,7 +24,13 @@ impl ReplicaState {
     pub fn may_bridge_to(&self, report: &ReplicaReport) -> bool {
         let logged = self.log.logged();
         let is_offered = report.history.offer.as_ref().is_some_and(|offer| logged.includes(&offer.keys));
-        is_offered && self.phase.is_whole() && !logged.includes(&report.floor) && Rule::Bridge.holds()
+        // The report may be from before this log went on from its datastore's marker, and so became a rival.
+        let can_merge = || {
+            let offer = self.log.offer();
+            Span { floor: self.log.floor(), logged, offer: offer.as_ref(), is_whole: true }
+                .can_merge_with(report.span())
+        };
+        is_offered && self.phase.is_whole() && !logged.includes(&report.floor) && can_merge() && Rule::Bridge.holds()
     }
 
     pub fn can_fetch_from(&self, report: &ReplicaReport) -> bool {
