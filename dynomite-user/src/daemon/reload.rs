@@ -274,8 +274,6 @@ impl Service for Reloader {
         let profile = self.control.members.verifier.profile();
         let options = [
             ("state_directory", !profile.has_directory),
-            // `init --set data_store=1` leaves the choice to the nodes of a memcached, which may be too old for the log.
-            ("replication", !profile.is_log_required && self.cluster.config.protocol == Protocol::Resp),
             ("cluster_name", profile.cluster_name.is_none()),
         ];
         options.into_iter().filter(|(_, is_missing)| *is_missing).map(|(name, _)| name.to_owned()).collect()

@@ -179,7 +179,7 @@ fn invalid_bytes_affect_no_other_connection() {
 
 #[test]
 fn a_forwarded_write_reaches_every_rack_here_and_no_other_datacenter() {
-    let Some(cluster) = Cluster::start(Shape::redis(2, 2, 1)) else { return };
+    let Some(cluster) = Cluster::start(Shape::plain(2, 2, 1)) else { return };
     let mut peer = connect(&cluster.members[0].node);
     peer.send(&message(FORWARD, 5, false, &words("INCR n")));
     peer.send(&message(EXECUTE, 6, true, &words("INCR m")));

@@ -54,7 +54,7 @@ fn an_operator_sees_every_member() {
 
 #[test]
 fn a_node_that_was_removed_is_no_peer_any_more() {
-    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 1).line("enable_gossip: true")) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 3, 1).line("enable_gossip: true")) else { return };
     cluster.members[2].node.kill();
     let (host, node) = (cluster.members[0].place.host, &cluster.members[0].node);
     until("a peer is down", || node.stat("peers_up") == 1);

@@ -117,7 +117,6 @@ fn each(reports: &Reports<'_>, finding: impl Fn(&NodeReport) -> Option<String>, 
 fn missing_options(report: &NodeReport) -> Option<String> {
     let risk = |option: &String| match option.as_str() {
         "state_directory" => "a restart loses the log without state_directory".to_owned(),
-        "replication" => "the log can end without `replication: log`".to_owned(),
         "cluster_name" => "a node can join the wrong cluster without cluster_name".to_owned(),
         other => format!("{other} is not set"),
     };

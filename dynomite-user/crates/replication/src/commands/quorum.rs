@@ -18,7 +18,8 @@ pub fn stays(topology: &Topology, removed: &Node, is_reached: impl Fn(&Node) -> 
 
 #[cfg(test)]
 mod tests {
-    use dynomite_ring::{PeerId, sketch};
+    use dynomite_ring::PeerId;
+    use dynomite_ring::topology::sketch;
 
     use super::*;
 
