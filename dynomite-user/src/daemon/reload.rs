@@ -272,10 +272,7 @@ impl Service for Reloader {
             return Vec::new();
         }
         let profile = self.control.members.verifier.profile();
-        let options = [
-            ("state_directory", !profile.has_directory),
-            ("cluster_name", profile.cluster_name.is_none()),
-        ];
+        let options = [("state_directory", !profile.has_directory), ("cluster_name", profile.cluster_name.is_none())];
         options.into_iter().filter(|(_, is_missing)| *is_missing).map(|(name, _)| name.to_owned()).collect()
     }
 
