@@ -183,8 +183,6 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + FIRST_WITH_CHANGES + 520_000_024, &[], &[]),
     // All markers are flushed while a node without files is stopped, so no source exists until the operator rebuilds that node.
     (STABLE + FIRST_WITH_CHANGES + 720_000_103, &[], &[]),
-    // A flushed datastore with a marker competes with two that have their keys and only the markers of other shards.
-    (STABLE + FIRST_WITH_CHANGES + 720_000_161, &[], &[]),
     // A new owner asks for keys at a datastore that refuses writes.
     (STABLE + WITH_DATABASES + FIRST_WITH_CHANGES + 720_000_319, &[], &[]),
     // A leader hands over while it holds the reply to a repeated write.

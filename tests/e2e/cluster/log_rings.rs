@@ -417,6 +417,12 @@ fn the_last_rack_keeps_the_log_across_restarts_and_its_nodes_leave_and_join() {
             assert_log_has_stayed(cluster);
         };
         leave(&mut cluster);
+        for mut datastore in cluster.datastores() {
+            datastore.ask("SELECT 15");
+            until("the note is saved", || {
+                datastore.ask("HEXISTS dyn_o_mite:log:0:notes one-rack") == Value::Integer(1)
+            });
+        }
         restart(&mut cluster);
         while_counting(&mut cluster, &[0], |cluster| (0..2).for_each(|_| leave(cluster)));
         assert_eq!(until_placed(&cluster), 232);

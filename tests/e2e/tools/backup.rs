@@ -125,6 +125,7 @@ fn a_rack_that_may_be_cut_off_is_saved_only_by_force() {
         let backup = format!("backup {}", directory.path().display());
         cluster.members[up..].iter_mut().for_each(|member| member.node.kill());
         dynomite_tests::until("they are missed", || cluster.members[0].node.stat("peers_up") == up as u64 - 1);
+        cluster.members[0].node.until_ready();
         if up == 2 {
             assert!(run(&file, &backup, 0).contains("is complete"));
         } else {
