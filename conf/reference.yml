@@ -34,8 +34,8 @@ dyn_o_mite:
   # Peers connect here. Unless the environment names another, the host is also how the others know this node.
   dyn_listen: 127.0.0.1:8101
 
-  # HTTP: /info, /metrics, /help and the operator's switches. Without admin_token or stats_tls, any host that
-  # reaches it may use them.
+  # HTTP: /info, /metrics, /help and the operator's switches. Without admin_token or stats_tls, only this host
+  # and members may change the node or read the names of keys.
   stats_listen: 0.0.0.0:22222
 
   # More host names for URLs that change the node, or show key names or options. Checking the name keeps web
@@ -67,7 +67,7 @@ dyn_o_mite:
     # self-signed certificate works if this file contains it.
     # ca: /etc/dynomite/operators-ca.crt
 
-  # C Dynomite's paths that change something, such as GET /state/standby: any: from every host, local: from
+  # C Dynomite's paths that change something, such as GET /state/standby: any: as other changes, local: from
   # this machine or with admin_token, off: not at all. Paths below /v1 are not affected.
   # One of: any, local, off. Live
   stats_legacy: local

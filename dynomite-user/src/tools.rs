@@ -24,7 +24,7 @@ use crate::config::{self, Config};
 pub enum Tool {
     /// Write the files of a new cluster, add or replace hosts, or change options, certificates and the password
     #[command(disable_help_flag = true)]
-    Init(init::Args),
+    Init(Box<init::Args>),
     /// Save the data of the cluster of -c: one RDB file for each node of a rack
     #[command(disable_help_flag = true)]
     Backup(backup::Args),

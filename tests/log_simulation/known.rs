@@ -29,7 +29,7 @@ pub struct Evidence<'a> {
 
 pub const KNOWN: &[Known] = &[Known {
     name: "flushed datastore serves until it is noticed",
-    description: "A flush is noticed after a second at `dc_one`.",
+    description: "A flush is noticed after a second at `dc_one`, and at every level before the first count of the keys.",
     kinds: &[Kind::Value, Kind::Differing],
     applies: |evidence| evidence.meets_unnoticed_flush(),
     example: (&[Feature::Flushes], &[Fault::FlushKeys], 0),
@@ -47,16 +47,17 @@ impl Evidence<'_> {
             && request.ended() >= flush.at
     }
 
-    /// Returns true if a request without a leader may have met the key in a flushed datastore.
+    /// Returns true if a request without a leader may have met the key in a flushed datastore, or any request before the
+    /// first count.
     fn meets_unnoticed_flush(&self) -> bool {
         let Some(case) = self.key else { return false };
         let history = &case.key.history;
         let mut flushes = self.run.injected.iter().filter(|one| one.fault == Fault::FlushKeys);
         flushes.any(|flush| {
             let meets = |request: &Request| {
-                request.level == Level::One
-                    && request.commands.iter().all(|words| is_read(words) || is_simple(words))
-                    && self.follows_closely(request, flush)
+                let is_leaderless = request.level == Level::One
+                    && request.commands.iter().all(|words| is_read(words) || is_simple(words));
+                (is_leaderless || flush.at < FLUSH_NOTICED_MILLIS) && self.follows_closely(request, flush)
             };
             history[0].began <= flush.at && history.iter().any(meets)
         })

@@ -11,7 +11,7 @@ use crate::faults::Fault::{
 use crate::features::{Feature, Features};
 use crate::histories::{QUORUM, cluster, values};
 use crate::outages::{cut, read};
-use crate::schedule::{FIRST_WITH_CHANGES, Focus, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED, play};
+use crate::schedule::{FIRST_WITH_CHANGES, Focus, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED};
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
@@ -241,13 +241,6 @@ fn seeds_with_rare_races_of_full_logs_pass() {
         assert_eq!(crate::play(seed, focus, None).result(), Ok(()), "seed {seed}");
         assert_reached(&[branch]);
     }
-}
-
-#[test]
-fn a_stale_key_with_a_late_extension_does_not_wait_for_the_rebuild_that_waits_for_it() {
-    let features = Some(Features::of(&[Feature::Overflow, Feature::ShortDeadlines]));
-    assert_eq!(play(STABLE + 3_010_000_891, Focus { faults: &[], features }).result(), Ok(()));
-    assert_reached(&[Branch::StaleBesideRebuild]);
 }
 
 #[test]

@@ -51,8 +51,6 @@ pub enum Branch {
     VoidInImage,
     /// The log of a candidate has a decision of a term in which no replica remembers a vote.
     TermBeyondVotes,
-    /// A stale key may have missed an extension, and another replica is incomplete.
-    StaleBesideRebuild,
     /// A flush has taken only the marker of a connected datastore.
     FlushedMarker,
     /// A key's next life begins while this datastore's slower clock has not ended the previous one.

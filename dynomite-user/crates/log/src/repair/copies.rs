@@ -387,10 +387,7 @@ impl Repair {
             if is_extended && attempts.has_met_tainted {
                 continue;
             }
-            // The scan of a rebuild waits for the stale keys of its source, so those must not wait for the rebuild.
-            let is_stale = repair.staleness > Some(Staleness::Prevails);
-            Branch::StaleBesideRebuild.record_if(|| is_extended && is_stale && complete.len() < all.len());
-            let others = if is_extended && !is_stale { &all } else { &complete };
+            let others = if awaits_rebuilds(is_extended, repair.staleness) { &all } else { &complete };
             if others.iter().all(|id| attempts.tried.contains(id)) {
                 // An incomplete replica may have the skipped writes, and then becomes the source.
                 let awaits_source = repair.staleness.is_some() && complete.len() < all.len();
@@ -400,5 +397,24 @@ impl Repair {
             }
         }
         exhausted
+    }
+}
+
+/// Returns true if a key must also try the replicas that are rebuilt. The scan of a rebuild waits for the stale keys of its
+/// source, so those must not wait for the rebuild.
+fn awaits_rebuilds(misses_extension: bool, staleness: Option<Staleness>) -> bool {
+    misses_extension && staleness <= Some(Staleness::Prevails)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stale_key_with_a_late_extension_does_not_wait_for_the_rebuild_that_waits_for_it() {
+        let stale = [Staleness::Behind, Staleness::Ahead, Staleness::Awaited, Staleness::Decided];
+        assert_eq!(stale.map(|staleness| awaits_rebuilds(true, Some(staleness))), [false; 4]);
+        assert!(awaits_rebuilds(true, None) && awaits_rebuilds(true, Some(Staleness::Prevails)));
+        assert!(!awaits_rebuilds(false, None));
     }
 }
