@@ -20,11 +20,12 @@ pub(super) fn judge(members: &[MemberRow]) -> Option<Availability> {
     let ranges = status::ranges(members.iter().filter(is_owner));
     let needs_all_datacenters =
         members.iter().filter_map(levels_of).any(|levels| levels.write == ConsistencyLevel::DcEachSafeQuorum.name());
+    let has_log = members.iter().any(|member| log_of(member).is_some());
     let mut unserved = 0;
     let mut impaired = BTreeSet::new();
     for (length, owners) in &ranges {
         let datacenters = owners.chunk_by(|one, other| one.datacenter == other.datacenter);
-        let (serving, failing): (Vec<_>, Vec<_>) = datacenters.partition(|replicas| serves(replicas));
+        let (serving, failing): (Vec<_>, Vec<_>) = datacenters.partition(|replicas| serves(replicas, has_log));
         if serving.is_empty() || needs_all_datacenters && !failing.is_empty() {
             unserved += length;
         }
@@ -58,8 +59,9 @@ fn may_withhold_keys(report: &NodeReport) -> bool {
         || report.server.not_ready_codes.contains(&NotReadyCode::CannotJoinLog)
 }
 
-/// Returns true if the replicas of one range in one datacenter serve reads and writes.
-fn serves(replicas: &[&MemberRow]) -> bool {
+/// Returns true if the replicas of one range in one datacenter serve reads and writes. `has_log`: the cluster has the log, so a
+/// replica without it does not count.
+fn serves(replicas: &[&MemberRow], has_log: bool) -> bool {
     let needs_quorum = replicas.iter().copied().filter_map(levels_of).any(Consistency::needs_quorum);
     let (mut voters, mut readable) = (0, 0);
     for replica in replicas {
@@ -76,7 +78,7 @@ fn serves(replicas: &[&MemberRow]) -> bool {
             if !log.full && !is_out_of_memory(replica) && (serves_itself || replica.is_copying() && has_leader) {
                 return true;
             }
-        } else {
+        } else if !has_log {
             // A replica that copies its range does not count toward quorums.
             voters += usize::from(is_readable || !replica.is_copying());
             readable += usize::from(is_readable && !is_out_of_memory(replica));
@@ -177,6 +179,12 @@ mod tests {
         assert_eq!(in_state(LogCode::NotReady).unwrap(), "All keys are served, but not by dc2.");
         let cut_off = with_log(|member| member.report = None);
         assert_eq!(cut_off.unwrap(), "All keys are served. No node of dc2 answers the check.");
+    }
+
+    #[test]
+    fn a_node_without_the_log_of_its_cluster_does_not_serve() {
+        let c_node = with_log(|member| report(member).figures.log = None);
+        assert_eq!(c_node.unwrap(), "All keys are served, but not by dc2.");
     }
 
     #[test]

@@ -51,7 +51,7 @@ pub(super) fn judge(members: &[MemberRow], reports: &Reports<'_>, found: &mut Fi
             count => found.problem(
                 &address,
                 format!("a link is refused: {why}, and so are its links with {} more nodes", count - 1),
-                "correct this node's file, and restart it",
+                "correct this node's file or program, and restart it",
             ),
         }
         causes.insert(address);
