@@ -22,7 +22,7 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -37,6 +37,8 @@ pub use crate::net::listener::ListenerRole;
 const PORTS: [ListenerRole; 4] =
     [ListenerRole::Clients, ListenerRole::TlsClients, ListenerRole::Peers, ListenerRole::Stats];
 
+/// A new process that fails gets this time to say why.
+const EXIT_TIME: Duration = Duration::from_secs(1);
 /// The environment variable that tells a process what its standard input is.
 const VARIABLE: &str = "DYNOMITE_HANDOVER";
 /// Names the program that a process is to start without being its parent for long: see `detach`.
@@ -191,6 +193,13 @@ impl Starting {
         Ok(move || _ = link.shutdown(Shutdown::Both))
     }
 
+    fn is_running(&mut self) -> bool {
+        match &mut self.child {
+            Some(child) => matches!(child.try_wait(), Ok(None)),
+            None => kill(Pid::from_raw(self.pid), None).is_ok(),
+        }
+    }
+
     /// Waits until the new process serves with these sockets. After an error no such process is left. Blocks.
     pub fn wait(
         mut self,
@@ -216,16 +225,21 @@ impl Starting {
         match talk() {
             Ok(()) => Ok(Successor { pid: self.pid, link: self.link }),
             Err(error) => {
-                let _ = kill(Pid::from_raw(self.pid), Signal::SIGKILL);
+                // A process that finds an error in its configuration closes the link, and then logs that error.
+                let has_closed = matches!(
+                    error.kind(),
+                    io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
+                );
+                let deadline = Instant::now() + if has_closed { EXIT_TIME } else { Duration::ZERO };
+                while self.is_running() && Instant::now() < deadline {
+                    std::thread::sleep(EXIT_TIME / 100);
+                }
+                if self.is_running() {
+                    let _ = kill(Pid::from_raw(self.pid), Signal::SIGKILL);
+                }
                 let ended = self.child.as_mut().and_then(|child| child.wait().ok());
                 let ended = ended.map_or_else(String::new, |status| format!(" ({status})"));
-                let why = match error.kind() {
-                    // A process that finds an error in its configuration ends before it takes the sockets.
-                    io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
-                        "its log says why".to_owned()
-                    }
-                    _ => error.to_string(),
-                };
+                let why = if has_closed { "its log says why".to_owned() } else { error.to_string() };
                 Err(format!("the new process did not start serving{ended}: {why}"))
             }
         }
