@@ -15,11 +15,15 @@ fn start_noted(shape: Shape, has_directory: bool) -> Option<(Cluster, tempfile::
     let (directory, mut shape) = (tempfile::tempdir().unwrap(), shape);
     shape.lines.extend(has_directory.then(|| format!("state_directory: {}", directory.path().display())));
     let cluster = start(shape)?;
+    until_noted(&cluster);
+    Some((cluster, directory))
+}
+
+fn until_noted(cluster: &Cluster) {
     for mut datastore in cluster.datastores() {
         datastore.ask("SELECT 15");
         until("the note is saved", || datastore.ask("HEXISTS dyn_o_mite:log:0:notes all-members") == Value::Integer(1));
     }
-    Some((cluster, directory))
 }
 
 #[track_caller]
@@ -71,6 +75,18 @@ fn a_node_with_plain_replication_is_refused_and_catches_up_afterwards() {
         assert_log_has_stayed(&cluster.members[..2]);
         assert!(cluster.members[2].node.has_log());
     }
+}
+
+#[test]
+fn a_node_that_required_the_log_refuses_a_hot_restart_as_plain_and_says_why() {
+    let Some(mut cluster) = Cluster::start(Shape::log(1, 3, 2)) else { return };
+    until_noted(&cluster);
+    let node = &mut cluster.members[5].node;
+    node.settings.lines.retain(|line| !line.starts_with("replication"));
+    node.settings.lines.push("replication: plain".into());
+    dynomite_tests::site::run(&node.write_configuration(), "admin restart", 1);
+    assert!(node.log().contains(NEVER_LEFT), "{}", node.log());
+    assert_eq!(node.client().ask("SET k v"), Value::ok());
 }
 
 #[test]

@@ -255,7 +255,7 @@ impl Chooser<'_> {
             let may_differ = |node: &Node, replicates, basis| {
                 view.misses(node) || replicates != Replicates::Log || !is_clusters && basis == Some(Basis::Guess)
             };
-            if !self.is_log_required() {
+            if !self.is_log_required() || !is_clusters {
                 ask_again(cluster, |node, replicates, basis| round % 5 == 4 && may_differ(node, replicates, basis));
             }
             self.follow_members(view);
