@@ -79,7 +79,7 @@ fn a_node_with_plain_replication_is_refused_and_catches_up_afterwards() {
 
 #[test]
 fn a_node_that_required_the_log_refuses_a_hot_restart_as_plain_and_says_why() {
-    let Some(mut cluster) = Cluster::start(Shape::log(1, 3, 2)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::redis(1, 3, 2).line("replication: log")) else { return };
     until_noted(&cluster);
     let node = &mut cluster.members[5].node;
     node.settings.lines.retain(|line| !line.starts_with("replication"));
