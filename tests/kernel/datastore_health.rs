@@ -76,10 +76,10 @@ fn a_flow_is_not_used_while_writes_miss_the_datastore() {
     });
 }
 
-#[test]
-fn another_rack_answers_a_read_that_the_datastore_refuses() {
+/// Returns how many of the reads at a busy datastore the kernel has had.
+fn read_beside_script(shape: fn(usize, usize, usize) -> Shape) -> Option<u64> {
     let _alone = crate::alone();
-    let Some(cluster) = three_racks(Shape::redis, &["workers: 1"]) else { return };
+    let cluster = three_racks(shape, &["workers: 1"])?;
     let (node, datastore) = (&cluster.members[0].node, cluster.members[0].datastore.as_ref().expect("its own"));
     let (mut client, mut operator, mut script) = (reader(node), datastore.client(), datastore.client());
     assert_eq!(operator.ask("CONFIG SET lua-time-limit 1"), Value::ok());
@@ -87,8 +87,20 @@ fn another_rack_answers_a_read_that_the_datastore_refuses() {
     until("the datastore is busy", || operator.ask("PING").text().starts_with("BUSY"));
     let routed = verdicts(node, "routed");
     assert_eq!(client.ask("GET k").text(), "old");
-    assert_eq!(verdicts(node, "routed"), routed + 1, "the kernel did not have the request");
+    let routed = verdicts(node, "routed") - routed;
     assert_eq!(operator.ask("SCRIPT KILL"), Value::ok());
+    Some(routed)
+}
+
+#[test]
+fn another_rack_answers_a_read_that_the_datastore_refuses() {
+    assert!(read_beside_script(Shape::plain).is_none_or(|routed| routed == 1), "the kernel did not have the request");
+}
+
+/// The log's writer may meet the script first, and then the daemon has the read.
+#[test]
+fn another_rack_answers_a_read_that_the_datastore_refuses_with_the_log() {
+    read_beside_script(Shape::log);
 }
 
 #[test]
