@@ -23,10 +23,16 @@ for file in etc/apt etc/hostname etc/hosts etc/resolv.conf; do
     [ ! -s root/$file ] || fail "the image has /$file of the machine that built it"
 done
 
-echo "== run the image"
+echo "== run the image without a password"
 printf %s "$container" > config.json
 echo "127.0.0.1 localhost redis" > hosts
-redis-server --port 6379 --save '' > /dev/null &
+! timeout 30 runc --root "$place/runc" run "$name" > log 2>&1 || fail "the node has started"
+grep -q "needs the environment variable DYNOMITE_PASSWORD" log || fail "the node does not ask for a password"
+
+echo "== run the image"
+export REDISCLI_AUTH=secret
+printf %s "$container" | sed 's/"env": *\[/&"DYNOMITE_PASSWORD=secret",/' > config.json
+redis-server --port 6379 --save '' --requirepass secret > /dev/null &
 trap 'runc delete --force "$name"' EXIT
 runc run "$name" > log 2>&1 & node=$!
 for turn in $(seq 300); do
@@ -35,6 +41,7 @@ for turn in $(seq 300); do
     sleep 0.1
 done
 [ "$(redis-cli -p 8102 get greeting)" = hello ] || fail "the node does not return the value"
+env -u REDISCLI_AUTH redis-cli -p 8102 get greeting | grep -q NOAUTH || fail "the node serves without the password"
 [ "$(redis-cli -p 6379 get greeting)" = hello ] || fail "the datastore has nothing"
 [ "$(inside 'cat /proc/1/comm')" = dynomite ] || fail "the node is not the first process"
 [ "$(inside 'grep -Ec "^[UG]id:(\s+65532){4}$" /proc/1/status')" = 2 ] || fail "the node is not user and group 65532"
