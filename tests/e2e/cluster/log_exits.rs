@@ -117,6 +117,7 @@ fn a_c_node_is_neither_read_nor_obeyed_also_after_a_restart_of_all_nodes() {
     drop(c_node);
     cluster.members[3].node.restart();
     cluster.until_led();
+    cluster.until_connected();
     cluster.until_equal();
     assert_eq!(cluster.client(2).call(["GET", &key]).text(), "new");
 }

@@ -252,6 +252,9 @@ fn a_second_rack_joins_by_the_log_and_has_no_vote_until_it_has_its_range() {
     };
     for token in [QUARTER, 3 * QUARTER] {
         add(&mut cluster, (1, token), Datastore::redis().unwrap());
+        // A node that overtakes an earlier one ends its copy alone, and then has a vote.
+        let (first, members) = (&cluster.members[0].node, cluster.members.len());
+        until("it is a member", || first.get("/cluster_describe").matches("\"token\"").count() == members);
     }
     until("both copy", || {
         write();
