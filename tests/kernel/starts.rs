@@ -21,6 +21,8 @@ fn start(datastore: &Datastore, mode: &str, lines: &[&str]) -> Node {
 fn an_idle_node_gives_back_the_memory_of_the_loader() {
     let _alone = crate::alone();
     let (Some(_), Some(datastore)) = (crate::cgroup(), Datastore::redis()) else { return };
+    // A thread's stack takes 2 MB if it happens to be aligned to a huge page. The node inherits this setting.
+    nix::sys::prctl::set_thp_disable(true).expect("Linux has it");
     let node = start(&datastore, "auto", &["workers: 1"]);
     until("the fast path is on", || node.log().contains("fast path: on"));
     let status = format!("/proc/{}/status", node.process().pid());
