@@ -66,6 +66,8 @@ pub struct Gossip {
     greeted: greeting::Greeted,
     /// Members that are asked as soon as an exchange has ended, and whether there is news for them.
     waiting: BTreeMap<(String, u16), (Node, bool)>,
+    /// The introductions that have come during an exchange with their nodes, and say that those have started.
+    overtaking: BTreeMap<(String, u16), GossipTarget>,
     /// A member has replied with its table.
     has_table: bool,
     /// The stamp and state of this node's last entry.
@@ -113,6 +115,7 @@ impl Gossip {
             claimed: 0,
             greeted: BTreeMap::new(),
             waiting: BTreeMap::new(),
+            overtaking: BTreeMap::new(),
             has_table: false,
             said: (0, NodeState::Unknown),
         }
@@ -259,8 +262,11 @@ impl Gossip {
             // The exchange under way may have missed the news.
             if is_member {
                 self.waiting.entry(address).or_insert((node, false)).1 |= has_news;
-            } else if is_introduced {
+            } else if let GossipTarget::Introduced(entry, _) = &contact {
                 self.newcomers.ask_again(&address);
+                if entry.knowledge != RingKnowledge::Starting && self.asked.contains(&address) {
+                    self.overtaking.insert(address, contact);
+                }
             }
             return;
         }

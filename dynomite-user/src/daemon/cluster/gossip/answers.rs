@@ -13,6 +13,7 @@ impl Gossip {
     pub fn on_exchanged(&mut self, exchanged: Exchanged, membership: &mut Membership) -> Option<Vec<ClaimRefusal>> {
         let Exchanged { address, contact, answer, was_removed } = exchanged;
         self.asked.remove(&address);
+        let overtaking = self.overtaking.remove(&address);
         self.introduced -= usize::from(matches!(contact, GossipTarget::Introduced(..)));
         self.claimed -= usize::from(matches!(contact, GossipTarget::Claimed(_)));
         let answer = match answer {
@@ -25,6 +26,11 @@ impl Gossip {
                 return Some(membership.on_claim_failed(&node, epoch_seconds(), &*self.cluster));
             }
         };
+        // A node that is still starting may not reply at all. It would not introduce itself again before its next round.
+        let is_early = answer.iter().flatten().next().is_none_or(|own| own.knowledge == RingKnowledge::Starting);
+        if let Some(contact) = overtaking.filter(|_| is_early) {
+            self.ask(contact, false, membership);
+        }
         if self.stays_removed(&contact, &answer, was_removed) {
             return None;
         }
