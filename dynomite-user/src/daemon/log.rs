@@ -36,7 +36,7 @@ pub use shown::ShownLog;
 use snapshots::Snapshots;
 
 pub const NEVER_LEFT: &str = "the cluster has the log, and never leaves it; start this node with `replication: auto`, or \
-                              stop all nodes and run `dynomite detach` for each one";
+                              stop all nodes, run `dynomite detach` for each one, and give the others `auto` or `plain`";
 /// A plain node looks so often for the log of its cluster: while its first links come up, and later.
 const FIRST_LOOKS: (Duration, Duration) = (Duration::from_millis(2), Duration::from_secs(1));
 const LOOK_PERIOD: Duration = Duration::from_millis(250);
