@@ -131,12 +131,13 @@ dyn_o_mite:
   # 0 to 1048576
   database: 0
 
-  # Redis: how many databases the node serves; it leaves the others alone. The default is 15, or 1 if database
-  # is not 0. Give all nodes the same value. A key has the same owners in every database. With the log,
-  # FLUSHALL empties only the served databases. After a SELECT out of range, requests fail until the next
-  # SELECT, so that no pipeline writes into the wrong database.
+  # Redis: how many databases the node serves; it leaves the others alone. If unset, a cluster that has served
+  # 15 keeps them, and so does a single rack. Any other cluster serves 1, as does a node whose database is not
+  # 0. Give all nodes the same value. A key has the same owners in every database. With the log, FLUSHALL
+  # empties only the served databases. After a SELECT out of range, requests fail until the next SELECT, so
+  # that no pipeline writes into the wrong database.
   # 1 to 15
-  # databases: 1
+  # databases: 15
 
   # Connections to the datastore use TLS. The fast path in the kernel is off then.
   datastore_tls:
@@ -183,7 +184,7 @@ dyn_o_mite:
   # join_after: node2.example.com
 
   # A node that the cluster does not know yet waits until the member at this host, or host:port of dyn_listen,
-  # is down, and then takes its tokens. The option needs enable_gossip and state_directory.
+  # is down, and then takes its tokens. The option needs enable_gossip.
   # replaces: node3.example.com
 
   # How long a joining memcached without the log gets copies of the items that clients read, before it serves
@@ -207,9 +208,9 @@ dyn_o_mite:
   # Bytes, 1048576 to 1125899906842624. Live
   log_disk_bytes_max: 8589934592
 
-  # Where the node saves its log or hints, the members, their tokens and the cluster identity. Hints are saved
-  # within a second. If unset, the node uses systemd's StateDirectory=, or else only memory: a stopping node
-  # then passes its hints to a peer, and a killed node loses them.
+  # Where the node saves its log or hints, the members, their tokens and the cluster identity. If unset, the
+  # node uses systemd's StateDirectory=, or else a directory named after dyn_listen: see
+  # docs/configuration.md.
   # state_directory: /var/lib/dynomite
 
   # The memory for hints, which name the keys whose writes a replica has missed. Beyond it, that replica is
@@ -333,9 +334,10 @@ dyn_o_mite:
   # Live
   # read_consistency_by_prefix: cache:=dc_one
 
-  # How many replicas must answer a write. All replicas get it, whatever the level.
+  # How many replicas must answer a write. All replicas get it, whatever the level. The default is dc_quorum
+  # while the node has the log and its datacenter has at least three racks.
   # One of: dc_one, dc_quorum, dc_safe_quorum, dc_each_safe_quorum. Live
-  write_consistency: dc_one
+  # write_consistency: dc_one
 
   # Which other replicas are asked for a dc_one read when the owner in this rack is down.
   # One of: off, racks, datacenters. Live
@@ -350,9 +352,9 @@ dyn_o_mite:
   split_transactions: false
 
   # With the log, a script gets an error for a key of another owner that it has not declared, as in Redis
-  # Cluster. Otherwise it uses that key at the wrong datastore. `dynomite init` sets this.
+  # Cluster. With false it uses that key at the wrong datastore.
   # true or false
-  strict_script_keys: false
+  strict_script_keys: true
 
   # --- Links to peers
 
@@ -377,11 +379,12 @@ dyn_o_mite:
   # Milliseconds, 1 to 2147483647
   gos_interval: 30000
 
-  # Which hosts may connect to dyn_listen without a certificate: any host, as nodes behind NAT need, or only
-  # the addresses of members. Prefer peer_tls, because addresses can be forged. If a member has a loopback
-  # address, every user of that host counts as a member.
-  # One of: any, members
-  peer_allow: any
+  # Which hosts may connect to dyn_listen without a certificate. members: only the addresses of members. any:
+  # every host, even if clients need a password. auto: every host if clients need no password, and otherwise
+  # the addresses of members, and nodes with the same requirepass. Prefer peer_tls, because addresses can be
+  # forged, and every user of a member's host has its address.
+  # One of: auto, any, members
+  peer_allow: auto
 
   # Links that are encrypted: none, those to other racks and datacenters (rack), to other datacenters
   # (datacenter), or all. The same on all nodes. With peer_tls they use TLS, else C Dynomite's encryption. The

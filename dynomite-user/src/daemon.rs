@@ -28,6 +28,7 @@ pub mod members;
 pub(crate) mod members_file;
 mod moves;
 mod notify;
+mod old_items;
 mod operators;
 mod passwords;
 pub(crate) mod peer_call;
@@ -40,6 +41,7 @@ mod seeds;
 mod sentinel;
 mod signals;
 mod start;
+pub(crate) mod state_directory;
 pub(crate) mod state_file;
 mod stop;
 #[cfg(feature = "otlp")]
@@ -124,6 +126,7 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
     let when_serving = std::mem::replace(&mut options.when_serving, Box::new(|| {}));
     let is_watched = options.is_watched && takeover.is_none();
 
+    state_directory::prepare(&config);
     let mut seeds = seeds::find(&mut config, takeover.is_none())?;
     preflight::check_plain(&config, options.embedded_datastore)?;
     if has_default_fill && takeover.is_none() && !options.embedded_datastore {
@@ -198,7 +201,7 @@ pub(crate) fn delete_log_state(mut config: Config) -> std::io::Result<Option<std
     // The files of a node that has moved may be named after a former token.
     moves::Moves::restore(&mut config);
     holders_file::remove(&config);
-    let directory = state_file::path(&config, "log").filter(|directory| directory.exists());
+    let directory = Some(state_file::path(&config, "log")).filter(|directory| directory.exists());
     directory.iter().try_for_each(std::fs::remove_dir_all)?;
     Ok(directory)
 }

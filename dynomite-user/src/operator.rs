@@ -58,11 +58,9 @@ fn default_node(arguments: &CommandLine) -> AskedNode {
     if arguments.stats_addr.is_none()
         && arguments.stats_port.is_none()
         && let Ok(loaded) = config::load_for_operator(config::INSTALLED_FILE.as_ref())
-        && let Ok(mut node) = configured_node(loaded)
+        && let Ok(node) = configured_node(loaded)
         && node.stats.port == default.port
     {
-        // A node takes plaintext from its own host, and its certificate may lack a loopback address.
-        node.operator.tls = None;
         return node;
     }
     AskedNode { stats: default, operator: Operator::default(), seed_file: None }

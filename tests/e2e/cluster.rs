@@ -2,6 +2,7 @@
 
 mod absence;
 mod blocking;
+mod c_defaults;
 mod c_peers;
 mod c_rebuild;
 mod caching;
@@ -59,9 +60,12 @@ mod replicas;
 mod replicas_that_fail;
 mod scripts;
 mod seeds;
+mod split_locks;
 mod split_transactions;
 mod spring_session;
 mod states;
 mod status;
+mod strangers;
 mod transactions;
+mod uncommitted;
 mod whole;

@@ -46,8 +46,8 @@ impl Shape {
         }
     }
 
-    /// A cluster with the default replication: the log if it has replicas. The log is only in memory, unless a test adds
-    /// `state_directory`. The test must also pass with plain replication, which `cargo xtask test --plain` gives it.
+    /// A cluster with the default replication: the log if it has replicas. The test must also pass with plain
+    /// replication, which `cargo xtask test --plain` gives it.
     pub fn redis(datacenters: usize, racks: usize, nodes: usize) -> Shape {
         Shape { embedded: false, ..Shape::embedded(datacenters, racks, nodes) }
     }

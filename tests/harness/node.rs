@@ -22,6 +22,10 @@ use crate::until::{TIMEOUT, until};
 /// Of several lines with this option, the last one counts.
 const REPLICATION: &str = "replication: ";
 
+/// With this line, a member of a cluster has the defaults of `write_consistency` and `databases`, as a file of C Dynomite does.
+/// Otherwise it has `dc_one` and all databases, so that a test means the same with any number of racks, and in both modes.
+pub const AS_IN_C: &str = "# as in C Dynomite";
+
 /// The configuration of a node. The defaults suit a single node.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
@@ -128,6 +132,14 @@ impl NodeOptions {
         if !given("workers:") && !self.of_c {
             yaml.push_str("  workers: 2\n");
         }
+        if given("rack:") && !given(AS_IN_C) && !self.of_c {
+            if !given("write_consistency:") {
+                yaml.push_str("  write_consistency: dc_one\n");
+            }
+            if !given("database") && self.kind == Kind::Redis && !self.embedded {
+                yaml.push_str("  databases: 15\n");
+            }
+        }
         for line in self.lines.iter().filter(|line| !line.starts_with(REPLICATION)) {
             yaml.push_str(&format!("  {}\n", line.replace("{host}", &host.to_string())));
         }
@@ -210,11 +222,22 @@ impl Node {
             None => Command::new(&self.settings.program),
         };
         command.arg("-c").arg(&conf).args(&self.settings.options).current_dir(self.directory.path());
+        command.env("XDG_STATE_HOME", self.state_home());
         command.envs(self.settings.variables.iter().map(|(name, value)| (name, value)));
         if self.settings.embedded {
             command.arg("--embedded-datastore");
         }
         self.process = Some(Process::start(&command, &self.directory.path().join("log")).expect("the node starts"));
+    }
+
+    /// Returns the parent of the node's default state directory.
+    pub fn state_home(&self) -> PathBuf {
+        self.directory.path().join("state")
+    }
+
+    /// Deletes the default state directory of a node that does not run, as if its disk were new.
+    pub fn lose_state(&self) {
+        std::fs::remove_dir_all(self.state_home()).expect("the node has made the directory");
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -246,7 +269,12 @@ impl Node {
 
     /// Returns true if a client gets a reply.
     pub fn serves(&self) -> bool {
-        within(self.settings.netns.as_deref(), || serves(self.address(), self.settings.kind))
+        let password = self.settings.lines.iter().find_map(|line| line.strip_prefix("requirepass: "));
+        within(self.settings.netns.as_deref(), || match password {
+            Some(_) => Client::try_connect(self.address())
+                .is_ok_and(|client| client.logged_in(password).ask("PING").text() == "PONG"),
+            None => serves(self.address(), self.settings.kind),
+        })
     }
 
     pub fn process(&self) -> &Process {

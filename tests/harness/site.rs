@@ -13,6 +13,8 @@ use crate::{Client, Datastore, Kind, until};
 pub fn command(file: &Path, line: &str) -> Command {
     let mut command = Command::new(dynomite());
     command.args(line.split(' ')).arg("-c").arg(file).stdin(Stdio::null());
+    // As for a `Node` with this file.
+    command.env("XDG_STATE_HOME", file.with_file_name("state"));
     command
 }
 

@@ -95,9 +95,6 @@ impl World {
     /// Returns false if the disk is full. Some changes may have been made then, and the next one in part.
     pub fn write_files(&mut self, at: usize, changes: Vec<(u64, FileChange)>) -> bool {
         let node = &mut self.nodes[at];
-        if node.is_memory_only {
-            return true;
-        }
         let fails_at = (node.is_disk_full && !changes.is_empty()).then(|| self.random.usize(..changes.len()));
         for (number, (shard, change)) in changes.into_iter().enumerate() {
             let mut fails = fails_at == Some(number);

@@ -43,7 +43,7 @@ pub enum Fault {
     /// A node joins in every rack at once, all with the same tokens.
     JoinEverywhere,
     Move,
-    /// A node stops in order, and has kept its log only in memory.
+    /// A node stops in order, and loses its files.
     StopWithoutFiles,
     DatastoreRollback,
     DatastoreEmptied,

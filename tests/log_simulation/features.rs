@@ -23,8 +23,8 @@ pub enum Feature {
     /// Several hosts lose state in one episode.
     SeveralLosses,
     Snapshots,
-    /// All logs are only in memory.
-    NoDirectory,
+    /// Each node loses its files with its process, as in a container without a volume.
+    NoVolume,
     /// Another client of a datastore flushes its keys or its marker.
     Flushes,
     /// Nodes are removed from the ring while they run.
@@ -50,7 +50,7 @@ const SHARES: &[(Feature, u8)] = &[
     (Feature::Eviction, 10),
     (Feature::SeveralLosses, 15),
     (Feature::Snapshots, 7),
-    (Feature::NoDirectory, 7),
+    (Feature::NoVolume, 7),
     (Feature::Flushes, 5),
     (Feature::Removals, 6),
     (Feature::Overflow, 6),
@@ -61,7 +61,7 @@ const SHARES: &[(Feature, u8)] = &[
 const BEYOND_FIXED_KEYS: &[Feature] = &[
     Feature::SeveralLosses,
     Feature::Snapshots,
-    Feature::NoDirectory,
+    Feature::NoVolume,
     Feature::Flushes,
     Feature::Removals,
     Feature::Overflow,

@@ -22,11 +22,11 @@ pub fn with_and_without<T>(rule: Rule, case: impl Fn() -> T) -> [T; 2] {
 }
 
 /// Returns a cluster whose logs hold 1 MB.
-pub fn cluster(racks: &[usize], is_memory_only: bool) -> World {
+pub fn cluster(racks: &[usize], loses_files: bool) -> World {
     let mut world = World::new(fastrand::Rng::with_seed(1), racks);
     (world.bytes_max, world.jitter) = (1 << 20, 1);
     for at in 0..world.nodes.len() {
-        world.nodes[at].is_memory_only = is_memory_only;
+        world.nodes[at].loses_files = loses_files;
         world.kill(at, true);
         world.start(at);
     }
@@ -215,8 +215,8 @@ fn a_restored_snapshot_uses_no_number_of_its_stream_again() {
 
 #[test]
 fn restarts_among_running_replicas_do_not_lengthen_the_entries() {
-    for is_memory_only in [false, true] {
-        let mut world = cluster(&[3], is_memory_only);
+    for loses_files in [false, true] {
+        let mut world = cluster(&[3], loses_files);
         let mut sizes = Vec::new();
         for _ in 0..4 {
             stop(&mut world, 2);
@@ -228,7 +228,7 @@ fn restarts_among_running_replicas_do_not_lengthen_the_entries() {
             encode::command(&["HVALS", &Settings::default().own_keys()[0]], &mut request);
             sizes.push(world.nodes[2].datastore.execute(&request, millis).len());
         }
-        assert_eq!(sizes[1..], [sizes[1]; 3], "without a directory: {is_memory_only}");
+        assert_eq!(sizes[1..], [sizes[1]; 3], "without its files: {loses_files}");
     }
 }
 

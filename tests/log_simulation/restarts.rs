@@ -1,11 +1,10 @@
-//! The streams of nodes that restart without files.
+//! The streams of nodes that restart, with their files or without.
 
 use dynomite_log::Settings;
-use dynomite_log::rules::Rule;
 use dynomite_tests::resp::words;
 
 use crate::datastore::OWN_DATABASE;
-use crate::histories::{QUORUM, cluster, isolate, status, stop, values, with_and_without};
+use crate::histories::{QUORUM, cluster, isolate, status, stop, values};
 use crate::shards::ask;
 use crate::world::World;
 
@@ -69,7 +68,7 @@ fn sizes(world: &mut World) -> [u64; 3] {
 
 /// Returns the sizes after 3 and after 40 restarts. Each process writes at both levels.
 fn growth(kind: Restart) -> [[u64; 3]; 2] {
-    let (mut world, mut count) = (cluster(&[3], true), 0);
+    let (mut world, mut count) = (cluster(&[3], false), 0);
     let mut write = |world: &mut World, at: usize| {
         count += 2;
         let replies = ask(world, at, 100 + count, &format!("INCR n;{QUORUM};INCR n"));
@@ -96,64 +95,6 @@ fn entries_reports_and_markers_do_not_grow_with_restarts() {
             "{kind:?}: {early:?} {late:?}"
         );
     }
-}
-
-#[test]
-fn each_killed_process_adds_a_stream_unless_it_adopts_one() {
-    let [with, without] = with_and_without(Rule::Adoption, || growth(Restart::Kill)[1]);
-    println!("{with:?} {without:?}");
-    assert!(with.iter().zip(without).all(|(with, without)| without > with + 300), "{with:?} {without:?}");
-}
-
-#[test]
-fn a_stream_is_not_adopted_while_a_replica_that_may_have_later_entries_is_away() {
-    let [with, without] = with_and_without(Rule::FreshStream, || {
-        let mut world = cluster(&[3], true);
-        assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":1\r\n");
-        isolate(&mut world, 1);
-        world.run(3000);
-        assert_eq!(ask(&mut world, 0, 0, "INCRBY n 10"), ":11\r\n");
-        world.kill(0, true);
-        world.empty_datastore(0);
-        world.cuts.clear();
-        isolate(&mut world, 2);
-        world.start(0);
-        world.run(5000);
-        assert_eq!(ask(&mut world, 0, 1, "INCRBY n 100"), ":101\r\n");
-        world.cuts.clear();
-        world.run(5000);
-        values(&mut world, "n")
-    });
-    assert_eq!(with, ["111"; 3]);
-    assert_ne!(without, with);
-}
-
-#[test]
-fn an_entry_that_waits_for_a_lost_one_ends_with_its_process() {
-    let [with, without] = with_and_without(Rule::FreshStream, || {
-        let mut world = cluster(&[3], true);
-        [0, 2].into_iter().for_each(|at| _ = ask(&mut world, at, at, "INCR n"));
-        world.cuts.extend([(1, 0), (1, 2), (2, 1), (0, 2)]);
-        for (at, line) in [(2, "INCRBY n 10"), (0, "INCRBY n 100")] {
-            world.send(at, at, &words(line));
-            world.run(100);
-        }
-        assert_eq!(values(&mut world, "n"), ["112", "2", "12"]);
-        for at in [0, 2] {
-            world.kill(at, true);
-            world.empty_datastore(at);
-        }
-        world.run(5000);
-        world.cuts.clear();
-        [0, 2].into_iter().for_each(|at| world.start(at));
-        world.run(5000);
-        // This entry gets the number of the one for which the other has waited.
-        ask(&mut world, 2, 2, "INCRBY n 1000");
-        world.run(2000);
-        values(&mut world, "n")
-    });
-    assert_eq!(with, ["1002"; 3]);
-    assert_ne!(without, with);
 }
 
 #[test]

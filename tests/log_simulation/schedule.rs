@@ -251,7 +251,7 @@ impl Run {
     }
 
     fn inject(&mut self, fault: Fault, at: usize, settled: u64) {
-        if fault == Fault::KillAll && self.features.has(Feature::NoDirectory) {
+        if fault == Fault::KillAll && self.features.has(Feature::NoVolume) {
             return self.world.members().into_iter().for_each(|at| self.inject(Fault::Kill, at, settled));
         }
         let world = &mut self.world;
@@ -261,8 +261,7 @@ impl Run {
         let loss = match fault {
             // The only replica of a datacenter takes its last writes with it.
             Fault::Leave if has_one_rack => Fault::Remove.loss(),
-            Fault::Kill | Fault::Stop if world.nodes[at].is_memory_only => Fault::StopWithoutFiles.loss(),
-            Fault::DiskFull if world.nodes[at].is_memory_only => return,
+            Fault::Kill | Fault::Stop if world.nodes[at].loses_files => Fault::StopWithoutFiles.loss(),
             Fault::ClockJump if !outvotes_clock(world, at) => return,
             _ => fault.loss(),
         };

@@ -22,15 +22,15 @@ struct Shape {
     racks: &'static [usize],
     level: ConsistencyLevel,
     has_memcached: bool,
-    is_memory_only: bool,
+    loses_files: bool,
     has_save_points: bool,
 }
 
 const REDIS: Shape =
-    Shape { racks: &[3], level: DcQuorum, has_memcached: false, is_memory_only: false, has_save_points: false };
+    Shape { racks: &[3], level: DcQuorum, has_memcached: false, loses_files: false, has_save_points: false };
 const MEMCACHED: Shape = Shape { has_memcached: true, ..REDIS };
 const DATACENTERS: Shape = Shape { racks: &[2, 1], level: DcOne, ..REDIS };
-const WITHOUT_FILES: Shape = Shape { level: DcOne, is_memory_only: true, ..REDIS };
+const WITHOUT_FILES: Shape = Shape { level: DcOne, loses_files: true, ..REDIS };
 
 /// Returns a key in this quarter of the ring.
 fn key_in(quarter: u32, name: &str) -> String {
@@ -74,7 +74,7 @@ impl Load {
         world.level = shape.level;
         world.jitter = 4;
         world.restart_all(|node| {
-            node.is_memory_only = shape.is_memory_only;
+            node.loses_files = shape.loses_files;
             node.datastore.saved_at = shape.has_save_points.then_some(0);
         });
         if shape.has_memcached {

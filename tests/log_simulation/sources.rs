@@ -6,7 +6,7 @@ use dynomite_ring::PeerId;
 use dynomite_tests::resp::{request, words};
 
 use crate::datastore::{OWN_DATABASE, Policy};
-use crate::histories::{QUORUM, cluster, isolate, status, values, with_and_without};
+use crate::histories::{QUORUM, cluster, isolate, status, stop, values, with_and_without};
 use crate::host::Restored;
 use crate::outages;
 use crate::shards::{HALF, ask, keys};
@@ -435,9 +435,16 @@ fn a_datastore_from_before_a_flush_is_reported_in_a_replay_and_in_a_rebuild() {
     for (millis, rebuilds) in [(0, 0), (10_000, 1)] {
         let mut world = cluster(&[3], true);
         crate::shards::fill(&mut world);
-        let (snapshot, before) = (world.snapshot(2), status(&world, 2).counts.rebuilds);
+        let snapshot = world.snapshot(2);
         assert_eq!(ask(&mut world, 0, 0, "FLUSHALL"), "+OK\r\n");
         world.run(millis);
+        // No file has the flush after these restarts.
+        for at in (0..3).filter(|_| rebuilds > 0) {
+            stop(&mut world, at);
+            world.start(at);
+            world.run(3000);
+        }
+        let before = status(&world, 2).counts.rebuilds;
         world.restore(2, &snapshot, Restored::Datastore);
         world.restart_datastore(1);
         assert_eq!(keys(&mut world), [] as [String; 0]);

@@ -125,9 +125,9 @@ fn a_restored_host_goes_back_and_catches_up() {
 }
 
 #[test]
-fn a_node_without_a_directory_loses_its_undelivered_writes_with_its_process() {
-    for is_memory_only in [false, true] {
-        let mut world = start(&[3], |world| world.nodes[0].is_memory_only = is_memory_only);
+fn a_node_without_a_volume_loses_its_undelivered_writes_with_its_process() {
+    for loses_files in [false, true] {
+        let mut world = start(&[3], |world| world.nodes[0].loses_files = loses_files);
         world.cuts.extend([(0, 1), (0, 2)]);
         assert_eq!(ask(&mut world, 0, 0, "SET k 1"), "+OK\r\n");
         world.kill(0, true);
@@ -135,7 +135,7 @@ fn a_node_without_a_directory_loses_its_undelivered_writes_with_its_process() {
         world.run(3000);
         world.cuts.clear();
         world.start(0);
-        assert_eq!(keys(&mut world).is_empty(), is_memory_only);
+        assert_eq!(keys(&mut world).is_empty(), loses_files);
     }
 }
 

@@ -73,8 +73,8 @@ pub struct Node {
     pub is_stopping: bool,
     /// Its files are gone after the stop.
     pub forgets: bool,
-    /// It has no directory, so its log ends with its process.
-    pub is_memory_only: bool,
+    /// Its files end with its process.
+    pub loses_files: bool,
     /// `Some`: the newest version of the log that its release reads.
     pub version_max: Option<Version>,
     pub files: Files,
@@ -218,7 +218,7 @@ impl World {
         if self.nodes[at].writer.is_some() || self.nodes[at].place.tokens.is_empty() {
             return;
         }
-        let disk = if self.nodes[at].is_memory_only { 0 } else { self.disk_factor * self.bytes_max as u64 };
+        let disk = self.disk_factor * self.bytes_max as u64;
         let (protocol, databases) = match self.nodes[at].memcached {
             Some(_) => (Protocol::Memcache, Databases { first: 0, count: 1 }),
             None => (Protocol::Resp, Databases::default()),
@@ -231,7 +231,6 @@ impl World {
             ..settings()
         };
         let settings = Settings { version_max: self.nodes[at].version_max.unwrap_or(Version::NEWEST), ..settings };
-        let settings = Settings { host: self.nodes[at].is_memory_only.then(|| at.to_string()), ..settings };
         let mut writer = Writer::new(settings, self.id(at), self.random.u64(..));
         writer.set_time(self.moment(at), self.wall_millis(at) * 1000);
         // A replica without readers only lags longer, so that claim must be safe whatever the clients do.
@@ -247,8 +246,8 @@ impl World {
     pub fn kill(&mut self, at: usize, is_noticed: bool) {
         let node = &mut self.nodes[at];
         (node.writer, node.worker, node.place.moves, node.place.leaves) = (None, None, None, false);
-        if node.is_memory_only {
-            self.meter.on_log_lost();
+        if node.loses_files {
+            self.lose_files(at, false);
         }
         self.deaths.push(at);
         self.disconnect(at);
@@ -402,8 +401,8 @@ impl World {
         }
         let node = &mut self.nodes[at];
         let Some(writer) = &mut node.writer else { return };
-        if !writer.is_open() && (!node.is_disk_full || node.is_memory_only) {
-            writer.open(if node.is_memory_only { Vec::new() } else { node.files.read() });
+        if !writer.is_open() && !node.is_disk_full {
+            writer.open(node.files.read());
             node.has_news = true;
         }
         let started = node.busy.map(|_| Instant::now());

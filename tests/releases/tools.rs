@@ -74,6 +74,8 @@ pub fn check_init(release: &str) {
     let mut replacements = vec![(ROOT.to_owned(), root.path().display().to_string())];
     replacements.extend(HOSTS.iter().zip(hosts).map(|(old, new)| ((*old).to_owned(), new.0.to_string())));
     tree::copy_replacing(&directory(release).join(INIT), root.path(), &replacements);
+    // The changelog's step for a cluster that begins with older files.
+    init(root.path(), "--set databases=15");
     let mut site = Site::new(root.path().to_owned());
     let Some(()) = site.start(&hosts) else { return };
     let file = site.file(hosts[0]);

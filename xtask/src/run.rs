@@ -55,6 +55,9 @@ pub fn run(args: Args) -> Result<()> {
 
     let mut node = shell::program(&binary.to_string_lossy());
     node.arg("--conf-file").arg(&args.conf).args(&args.rest);
+    // The datastore of this run keeps no keys either.
+    let state = StateHome(std::env::temp_dir().join(format!("dynomite-run-{}", std::process::id())));
+    node.env("XDG_STATE_HOME", &state.0);
     children.start("the node", &node)?;
     until_it_answers(&pool.listen, &mut children)?;
     greet(&args.conf, &pool, &datastore);
@@ -63,12 +66,23 @@ pub fn run(args: Args) -> Result<()> {
         println!("This build is not optimized. To measure speed, use `cargo xtask run --release`.\n");
     }
 
-    match children.wait()? {
+    let woken = children.wait()?;
+    drop(children);
+    match woken {
         Woken::Asked => {
             eprintln!("\nstopping");
             Ok(())
         }
         Woken::Ended(name, status) => bail!("{name} stopped unexpectedly ({status})"),
+    }
+}
+
+/// The parent of the node's default state directory, which ends with the run.
+struct StateHome(std::path::PathBuf);
+
+impl Drop for StateHome {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 

@@ -30,7 +30,7 @@ documents! {
         clients: usize, clients_of_replaced: usize, log_level: u8,
         /// A sentence for each certificate that others refuse, or that expires within 30 days.
         certificates: Vec<String>,
-        /// The node has a directory for its state, and so keeps its tokens after a move.
+        /// False only at a node of release 0.4.0 without a directory, which forgets its tokens after a move.
         keeps_state: bool,
         /// The fault with which the node stays ready, because no other node serves more.
         limitation: Option<String>,

@@ -159,7 +159,7 @@ pub const ADMIN_TOKEN: &str = "DYNOMITE_ADMIN_TOKEN";
 #[derive(Default)]
 pub struct Operator {
     pub token: Option<String>,
-    /// `None`: nodes are asked in plaintext.
+    /// `None`: nodes are asked in plaintext. Otherwise only a node of this host is, if TLS fails.
     pub tls: Option<Arc<ClientConfig>>,
 }
 
@@ -248,14 +248,22 @@ async fn ask_as(host: &str, port: u16, question: &AdminCall, operator: &Operator
         head = head.header("Authorization", format!("Bearer {}", token.trim_end()));
     }
     let late = |_| "no complete answer in time".to_owned();
-    let stream = tokio::time::timeout(CONNECT_TIMEOUT, http::connect(host, port)).await.map_err(late)??;
+    let connect = async || tokio::time::timeout(CONNECT_TIMEOUT, http::connect(host, port)).await.map_err(late)?;
+    let stream = connect().await?;
     let exchange = async {
         let Some(tls) = &operator.tls else {
             return http::send(stream, head, String::new(), ANSWER_BYTES_MAX).await;
         };
-        let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-        let stream = TlsConnector::from(tls.clone()).connect(name, stream).await.map_err(|error| error.to_string())?;
-        http::send(stream, head, String::new(), ANSWER_BYTES_MAX).await
+        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(|error| error.to_string())?;
+        let is_local = super::http::is_local(&stream).unwrap_or(false);
+        match TlsConnector::from(tls.clone()).connect(name, stream).await {
+            Ok(stream) => http::send(stream, head, String::new(), ANSWER_BYTES_MAX).await,
+            // An operator must be able to reload or restart a node whose certificate is missing or has expired.
+            Err(_) if is_local => http::send(connect().await?, head, String::new(), ANSWER_BYTES_MAX).await,
+            Err(error) => {
+                Err(format!("the admin token needs TLS, which has failed ({error}); run the command on that host"))
+            }
+        }
     };
     tokio::time::timeout(TIMEOUT, exchange).await.map_err(late)?
 }

@@ -165,21 +165,28 @@ async fn make_room(visitors: &mut Vec<HttpConnection>, admin: &Admin) {
 /// The first byte of every connection with TLS.
 const TLS_HANDSHAKE: u8 = 22;
 
-async fn one(stream: TcpStream, admin: &Arc<Admin>, activity: &Arc<HttpActivity>) -> io::Result<()> {
-    // A connection whose two ends have the same address never left the machine.
+/// A connection whose two ends have the same address never leaves the machine.
+pub(super) fn is_local(stream: &TcpStream) -> io::Result<bool> {
     let (here, there) = (stream.local_addr()?.ip().to_canonical(), stream.peer_addr()?.ip().to_canonical());
-    let is_local = there.is_loopback() || here == there;
+    Ok(there.is_loopback() || here == there)
+}
+
+async fn one(stream: TcpStream, admin: &Arc<Admin>, activity: &Arc<HttpActivity>) -> io::Result<()> {
+    let (there, is_local) = (stream.peer_addr()?.ip().to_canonical(), is_local(&stream)?);
     let is_member = !is_local && admin.peer_registry.as_ref().is_some_and(|registry| registry.may_be_member(there));
     let plain = RequestChannel { is_local, is_member, ..RequestChannel::default() };
     let rules = admin.access.rules();
-    let Some(tls) = &rules.authority.tls else { return talk(stream, plain, admin, activity).await };
+    let of_node = || admin.peer_tls.as_ref().map(|tls| tls.server_for_operators());
+    let Some(tls) = rules.authority.tls.as_ref().map(|tls| tls.server()).or_else(of_node) else {
+        return talk(stream, plain, admin, activity).await;
+    };
     let late = |_| io::Error::from(io::ErrorKind::TimedOut);
     let mut first = [0];
     timeout(REQUEST_PATIENCE, stream.peek(&mut first)).await.map_err(late)??;
     if first != [TLS_HANDSHAKE] {
         return talk(stream, plain, admin, activity).await;
     }
-    let stream = timeout(REQUEST_PATIENCE, TlsAcceptor::from(tls.server()).accept(stream)).await.map_err(late)??;
+    let stream = timeout(REQUEST_PATIENCE, TlsAcceptor::from(tls).accept(stream)).await.map_err(late)??;
     // The handshake has checked it.
     let has_certificate = stream.get_ref().1.peer_certificates().is_some();
     talk(stream, RequestChannel { is_encrypted: true, has_certificate, ..plain }, admin, activity).await

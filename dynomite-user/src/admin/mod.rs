@@ -167,6 +167,8 @@ pub struct Admin {
     pub started: Instant,
     pub sections: Vec<Arc<dyn Sections>>,
     /// Which peers are connected; `None`: unknown.
+    /// Without `stats_tls`, the port shows this certificate to callers that begin with TLS.
+    pub peer_tls: Option<Arc<dynomite_tls::PeerTls>>,
     pub peer_registry: Option<Arc<PeerRegistry>>,
     pub kernel: Option<Arc<dyn KernelSwitch>>,
     pub join: Option<Arc<MemberJobs>>,
@@ -263,6 +265,7 @@ fn admin() -> Admin {
         log: Log::detached(),
         started: Instant::now(),
         sections: Vec::new(),
+        peer_tls: None,
         peer_registry: None,
         kernel: None,
         join: None,

@@ -142,10 +142,7 @@ impl<'a> Run<'a> {
     ) -> Result<Vec<MemberRow>, String> {
         let forgets = |member: &&MemberRow| member.report.as_ref().is_none_or(|report| !report.server.keeps_state);
         if let Some(member) = members.iter().find(forgets) {
-            return Err(format!(
-                "{} would forget the new tokens: it needs this release and a state_directory",
-                member.address()
-            ));
+            return Err(format!("{} would forget the new tokens: upgrade it first", member.address()));
         }
         let find = |members: &[MemberRow]| members.iter().find(|member| member.address() == address).cloned();
         let member = find(members).ok_or_else(|| format!("{address} is no member"))?;

@@ -55,7 +55,7 @@ pub fn server(admin: &Admin, _: &HttpRequest) -> Handled {
         // They disconnect gradually after a restart.
         clients_of_replaced: admin.control.node.predecessors.clients(),
         log_level: admin.log.level(),
-        keeps_state: admin.control.members.verifier.profile().has_directory,
+        keeps_state: true,
         limitation: admin.control.replication.mode.limitation(),
         certificates: admin.service.iter().flat_map(|service| service.certificates()).collect(),
         unconfirmed: admin.ring.iter().flat_map(|ring| ring.unconfirmed()).collect(),

@@ -101,7 +101,7 @@ pub struct Config {
     pub replication: Replication,
     pub log_bytes_max: Option<usize>,
     pub log_disk_bytes_max: u64,
-    /// `None`: hints are only in memory, unless systemd names a directory.
+    /// `None`: `daemon::state_directory` finds the default.
     pub state_directory: Option<PathBuf>,
     pub hints_bytes_max: usize,
     pub hints_age_max: Duration,
@@ -136,7 +136,7 @@ pub struct Config {
     pub environment: Platform,
 
     pub read_consistency: ConsistencyLevel,
-    pub write_consistency: ConsistencyLevel,
+    pub write_consistency: Option<ConsistencyLevel>,
     pub read_failover: ReadFailover,
     pub read_levels: dynomite_ring::ReadLevels,
     pub split_transactions: bool,
@@ -322,7 +322,7 @@ impl Config {
             databases: None,
             environment: Platform::Aws,
             read_consistency: ConsistencyLevel::DcOne,
-            write_consistency: ConsistencyLevel::DcOne,
+            write_consistency: None,
             read_failover: ReadFailover::Racks,
             read_levels: Default::default(),
             split_transactions: false,
@@ -332,7 +332,7 @@ impl Config {
             conn_msg_rate: 0,
             enable_gossip: false,
             gossip_interval: Duration::ZERO,
-            peer_allow: PeerAllow::Any,
+            peer_allow: PeerAllow::Auto,
             secure: Secure::None,
             peer_tls: PeerTlsOptions::default(),
             tls_migration: Migration::Require,

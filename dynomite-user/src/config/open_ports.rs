@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use dynomite_base::HostPort;
+use dynomite_protocol::Protocol;
 use dynomite_tls::Migration;
 
 use super::{Config, GuardMode, PeerAllow, Secure};
@@ -32,10 +33,20 @@ impl Config {
         OpenPort::ALL.into_iter().filter(|port| (port.is_open)(self))
     }
 
+    pub fn peers_need_secret(&self) -> bool {
+        let has_password = self.requirepass.is_some() || self.requirepass_file.is_some() || self.acl_file.is_some();
+        has_password && self.protocol == Protocol::Resp && self.peer_allow != PeerAllow::Any
+    }
+
+    /// Returns true if all nodes have certificates.
+    pub fn requires_peer_tls(&self) -> bool {
+        self.peer_tls.files.are_complete() && self.secure != Secure::None && self.tls_migration == Migration::Require
+    }
+
     fn restricts_peers(&self) -> bool {
-        let requires_tls = self.peer_tls.files.are_complete()
-            && self.secure != Secure::None
-            && self.tls_migration == Migration::Require;
-        requires_tls || self.peer_allow == PeerAllow::Members || self.kernel.guard == GuardMode::Enforce
+        self.requires_peer_tls()
+            || self.peers_need_secret()
+            || self.peer_allow == PeerAllow::Members
+            || self.kernel.guard == GuardMode::Enforce
     }
 }

@@ -123,8 +123,9 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "database" Count(0, 1 << 20), Is("0"),
                 "Redis: the number of the first database that is served. Clients know it as database 0.",
                 |config, value| config.database = value.number();
-            "databases" Count(1, 15), Absent("1"),
-                "Redis: how many databases the node serves; it leaves the others alone. The default is 15, or 1 if \
+            "databases" Count(1, 15), Absent("15"),
+                "Redis: how many databases the node serves; it leaves the others alone. If unset, a cluster that has \
+                 served 15 keeps them, and so does a single rack. Any other cluster serves 1, as does a node whose \
                  database is not 0. Give all nodes the same value. A key has the same owners in every database. With \
                  the log, FLUSHALL empties only the served databases. After a SELECT out of range, requests fail until \
                  the next SELECT, so that no pipeline writes into the wrong database.",
@@ -157,7 +158,7 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 |config, value| config.join_after = Some(advertised(value.text())?);
             "replaces" Text, Absent("node3.example.com"),
                 "A node that the cluster does not know yet waits until the member at this host, or host:port of \
-                 dyn_listen, is down, and then takes its tokens. The option needs enable_gossip and state_directory.",
+                 dyn_listen, is down, and then takes its tokens. The option needs enable_gossip.",
                 |config, value| config.replaces = Some(advertised(value.text())?);
             "warm_seconds" Count(1, 86_400), Is("300"),
                 "How long a joining memcached without the log gets copies of the items that clients read, before it serves reads.",
@@ -174,9 +175,9 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 save. The log never takes more than half of the room that its file system has for it.",
                 |config, value| config.log_disk_bytes_max = value.number();
             "state_directory" Path, Absent("/var/lib/dynomite"),
-                "Where the node saves its log or hints, the members, their tokens and the cluster identity. Hints are \
-                 saved within a second. If unset, the node uses systemd's StateDirectory=, or else only memory: a \
-                 stopping node then passes its hints to a peer, and a killed node loses them.",
+                "Where the node saves its log or hints, the members, their tokens and the cluster identity. If unset, the \
+                 node uses systemd's StateDirectory=, or else a directory named after dyn_listen: see \
+                 docs/configuration.md.",
                 |config, value| config.state_directory = Some(directory(value.text())?);
             "hints_bytes_max" Bytes(0, 1 << 40), Is("67108864"),
                 "The memory for hints, which name the keys whose writes a replica has missed. Beyond it, that replica \
@@ -294,9 +295,10 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 "Keys that begin with one of these prefixes are read at its level, unless the connection has chosen \
                  one. The longest prefix counts, and a request with several keys takes their strongest level.",
                 |config, value| config.read_levels.add(value.text()).map_err(ValueError::of)?;
-            "write_consistency" Choice(LEVELS), Is("dc_one"), live write_consistency,
-                "How many replicas must answer a write. All replicas get it, whatever the level.",
-                |config, value| config.write_consistency = level("write_consistency", value.text())?;
+            "write_consistency" Choice(LEVELS), Usually("dc_one"), live write_consistency,
+                "How many replicas must answer a write. All replicas get it, whatever the level. The default is \
+                 dc_quorum while the node has the log and its datacenter has at least three racks.",
+                |config, value| config.write_consistency = Some(level("write_consistency", value.text())?);
             "read_failover" Choice(ReadFailover::NAMES), Is("racks"), live read_failover,
                 "Which other replicas are asked for a dc_one read when the owner in this rack is down.",
                 |config, value| config.read_failover = choose(value.text(), ReadFailover::parse, ReadFailover::NAMES)?;
@@ -307,9 +309,9 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                  messages of different parts arrive in any order. With the log, BLPOP, BRPOP, BZPOPMIN and BZPOPMAX \
                  may also span owners: the node polls all but the first ten times a second.",
                 |config, value| config.split_transactions = value.flag();
-            "strict_script_keys" Flag, Is("false"),
+            "strict_script_keys" Flag, Is("true"),
                 "With the log, a script gets an error for a key of another owner that it has not declared, as in Redis \
-                 Cluster. Otherwise it uses that key at the wrong datastore. `dynomite init` sets this.",
+                 Cluster. With false it uses that key at the wrong datastore.",
                 |config, value| config.strict_script_keys = value.flag();
         },
     ),
@@ -331,10 +333,11 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "gos_interval" Millis(1, MAX), Is("30000"),
                 "The pause between two rounds of gossip, and between two requests to dyn_seed_provider, at least a second. Changes are passed on at once.",
                 |config, value| config.gossip_interval = value.millis();
-            "peer_allow" Choice(PeerAllow::NAMES), Is("any"),
-                "Which hosts may connect to dyn_listen without a certificate: any host, as nodes behind NAT need, or \
-                 only the addresses of members. Prefer peer_tls, because addresses can be forged. If a member has a \
-                 loopback address, every user of that host counts as a member.",
+            "peer_allow" Choice(PeerAllow::NAMES), Is("auto"),
+                "Which hosts may connect to dyn_listen without a certificate. members: only the addresses of members. \
+                 any: every host, even if clients need a password. auto: every host if clients need no password, and \
+                 otherwise the addresses of members, and nodes with the same requirepass. Prefer peer_tls, because \
+                 addresses can be forged, and every user of a member's host has its address.",
                 |config, value| config.peer_allow = choose(value.text(), PeerAllow::parse, PeerAllow::NAMES)?;
             "secure_server_option" Choice(Secure::NAMES), Is("none"),
                 "Links that are encrypted: none, those to other racks and datacenters (rack), to other datacenters \

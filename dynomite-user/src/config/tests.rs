@@ -53,7 +53,7 @@ fn the_defaults_are_the_documented_ones() {
     );
     assert_eq!((config.protocol, config.requirepass), (Protocol::Resp, None));
     assert_eq!((config.environment, config.seed_provider), (Platform::Aws, SeedProvider::Simple));
-    assert_eq!((config.read_consistency, config.write_consistency), (ConsistencyLevel::DcOne, ConsistencyLevel::DcOne));
+    assert_eq!((config.read_consistency, config.write_consistency), (ConsistencyLevel::DcOne, None));
     assert_eq!(config.kernel, KernelOptions { flows_max: 1024, busy_clients_max: 8, ..KernelOptions::default() });
 }
 
@@ -87,7 +87,7 @@ fn keys_go_where_they_belong() {
         (Platform::Other, "PUBLIC_IPV4".into())
     );
     assert_eq!(config.read_consistency, ConsistencyLevel::DcSafeQuorum);
-    assert_eq!(config.write_consistency, ConsistencyLevel::DcEachSafeQuorum);
+    assert_eq!(config.write_consistency, Some(ConsistencyLevel::DcEachSafeQuorum));
     assert_eq!(
         (self::config("secure_server_option: rack").secure, config.seed_provider),
         (Secure::Rack, SeedProvider::Florida)

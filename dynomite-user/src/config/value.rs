@@ -76,7 +76,9 @@ choices! {
     }
     /// The hosts that may connect to `dyn_listen` without a certificate.
     PeerAllow {
+        /// Any host, unless clients need a password. Then members, and the nodes that know that password.
         #[default]
+        Auto = "auto",
         Any = "any",
         /// Those at the address of a member.
         Members = "members",

@@ -29,7 +29,7 @@ use tokio::task::JoinSet;
 use super::cluster::ask_for_table;
 use super::notify::Notifier;
 use super::peer_call::Callee;
-use super::{identity, members, state_file};
+use super::{identity, members};
 use crate::admin::client::{self, Operator};
 use crate::admin::rolling;
 use crate::config::{Config, advertise};
@@ -66,11 +66,10 @@ struct Contact {
 
 /// Blocks until the node may start. Returns the ring if that counts more than the node's files.
 pub fn wait(config: &Config, verifier: &Arc<Verifier>, seeds: &[Seed]) -> anyhow::Result<Option<KnownPlace>> {
-    let keeps_state = config.enable_gossip && state_file::directory(config).is_some();
-    if config.replaces.is_some() && !keeps_state {
-        bail!("replaces needs enable_gossip: true and a state_directory");
+    if config.replaces.is_some() && !config.enable_gossip {
+        bail!("replaces needs enable_gossip: true");
     }
-    if identity::is_saved(config) || !keeps_state && config.join_after.is_none() {
+    if identity::is_saved(config) || !config.enable_gossip && config.join_after.is_none() {
         return Ok(None);
     }
     let mut arrival = Arrival {
@@ -102,7 +101,7 @@ pub fn wait(config: &Config, verifier: &Arc<Verifier>, seeds: &[Seed]) -> anyhow
     };
     // The lookup of a name may still block.
     runtime.shutdown_background();
-    Ok(place.filter(|_| keeps_state))
+    Ok(place)
 }
 
 impl Arrival<'_> {

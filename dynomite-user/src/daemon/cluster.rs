@@ -18,7 +18,6 @@ use std::time::{Duration, Instant};
 
 use dynomite_base::{Clock, Registry, Stat, Stats, epoch_millis, lock};
 use dynomite_cluster::publish::publish;
-use dynomite_cluster::seeds::list;
 use dynomite_cluster::{
     ClaimRefusal, MemberList, MemberReports, Membership, Observed, OperatorDecision, PeerRegistry, Resolver,
     RingKnowledge, Seed,
@@ -43,7 +42,7 @@ use super::members_file::MembersFile;
 use super::moves::Moves;
 use super::ring_file::{self, RingRole};
 use super::seeds::Seeds;
-use super::{identity, members, state_file};
+use super::{identity, members, old_items, state_directory, state_file};
 use crate::config::Config;
 use crate::event_loop::{ControlMessage, Mailbox};
 use crate::log_writer::Inbox;
@@ -143,7 +142,7 @@ impl Cluster {
         }
         membership.add_removed_seeds(nodes(&seeds.removed));
         membership.add_former_seeds(nodes(&seeds.departed));
-        if state_file::path(&self.config, ring_file::PREFIX).is_some_and(|path| !path.exists()) {
+        if !state_directory::is_default(&self.config) && !state_file::path(&self.config, ring_file::PREFIX).exists() {
             membership.doubt_own_place();
         }
         runtime.spawn(identity::keep_saved(self.config.clone(), seeds.verifier.clone(), seeds.holders.clone()));
@@ -163,7 +162,7 @@ impl Cluster {
         let (mut in_use, mut removals) = (first.epoch(), RemovalFollower::start(self.clone()));
         let (mut expected, mut is_range_checked) = (Vec::new(), false);
         let (mut reported, started) = (Vec::new(), Instant::now());
-        let mut tick = tokio::time::interval(TICK);
+        let (mut tick, mut old_items) = (tokio::time::interval(TICK), old_items::OldItems::default());
         let state_changes = self.notified_of(|change| matches!(change, Change::State(_)));
         let weak = Arc::downgrade(&self);
         self.control.changes.listen(move |change| {
@@ -295,6 +294,9 @@ impl Cluster {
                     self.peer_registry.status_of(node).set_state(gossip.gaining.state(id, membership.state_of(id)));
                 }
             }
+            if gossip.knowledge == RingKnowledge::Known || has_discovered {
+                old_items.follow(&self, &topology).await;
+            }
             if is_changed && publish(&*self, &topology).await {
                 if gains {
                     tracing::info!("this node owns more keys now: they are copied from other racks before it is read");
@@ -355,10 +357,6 @@ impl Cluster {
         let own = membership.topology().own();
         if own.tokens != before.own().tokens && !verifier.is_own_removed(before.own()) {
             verifier.take_place(own);
-        }
-        if own.tokens != before.own().tokens && state_file::directory(&self.config).is_none() {
-            let text = list::tokens(own);
-            tracing::warn!("this node has the tokens {text} now: write `tokens: '{text}'` into its configuration");
         }
         refusals
     }

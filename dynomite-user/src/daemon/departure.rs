@@ -35,18 +35,18 @@ pub(super) fn await_clients(config: &Config, control: Arc<Control>, workers: Vec
     });
 }
 
-fn path(config: &Config) -> Option<PathBuf> {
+fn path(config: &Config) -> PathBuf {
     state_file::path_of_rack(config, "left")
 }
 
 #[cfg(feature = "tools")]
 pub fn saved_note(config: &Config) -> Option<PathBuf> {
-    path(config).filter(|path| path.exists())
+    Some(path(config)).filter(|path| path.exists())
 }
 
 /// Writes or deletes the note.
 pub(super) fn record(config: &Config, has_left: bool) {
-    let Some(path) = path(config) else { return };
+    let path = path(config);
     if let Err(error) = if has_left { state_file::save(&path, "") } else { state_file::remove(&path) } {
         tracing::warn!("{} cannot be changed: {error}", path.display());
     }

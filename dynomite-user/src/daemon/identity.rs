@@ -13,18 +13,18 @@ use dynomite_state::{ClusterId, Holders, NodeProfile, Verifier};
 use tokio::sync::Notify;
 
 use super::{holders_file, state_file};
-use crate::config::{Config, Replication, advertise};
+use crate::config::{Config, Passwords, Replication, advertise};
 
 const PREFIX: &str = "identity";
 
 /// Returns true if the node has been a member of a cluster, as far as its files show.
 pub fn is_saved(config: &Config) -> bool {
-    state_file::path_of_rack(config, PREFIX).is_some_and(|path| path.exists())
+    state_file::path_of_rack(config, PREFIX).exists()
 }
 
 /// Returns true if the node has been a member, and `init` has not written its configuration anew since then.
 pub fn is_former_member(config: &Config) -> bool {
-    let saved = state_file::path_of_rack(config, PREFIX).map_or(Ok(None), |path| state_file::load(&path));
+    let saved = state_file::load(&state_file::path_of_rack(config, PREFIX));
     let is_same = |text: String| config.installation.as_deref().is_none_or(|name| text.lines().nth(2) == Some(name));
     saved.map_or(true, |saved| saved.is_some_and(is_same))
 }
@@ -33,7 +33,6 @@ const _: () = assert!(NodeProfile::LOG_VERSION_MIN == Version::OLDEST.number());
 
 /// Returns the verifier of a node that starts.
 pub fn load(config: &Config, has_seed_provider: bool) -> Arc<Verifier> {
-    let path = state_file::path_of_rack(config, PREFIX);
     let mut profile = NodeProfile {
         cluster_name: config.cluster_name.clone(),
         hash: match &config.partitioner.prefixes[..] {
@@ -47,13 +46,11 @@ pub fn load(config: &Config, has_seed_provider: bool) -> Arc<Verifier> {
         address: advertise::address(config, &environment).to_string(),
         started: epoch_micros(),
         gossips: config.enable_gossip,
-        has_directory: path.is_some(),
         has_seed_provider,
     };
-    let saved = path.and_then(|path| {
-        let loaded = state_file::load(&path);
-        loaded.inspect_err(|why| tracing::warn!("{why}: this node joins the cluster of its seeds")).ok()?
-    });
+    let saved = state_file::load(&state_file::path_of_rack(config, PREFIX));
+    let saved =
+        saved.inspect_err(|why| tracing::warn!("{why}: this node joins the cluster of its seeds")).ok().flatten();
     let mut lines = saved.iter().flat_map(|text| text.lines());
     let cluster_id = lines.next().and_then(ClusterId::parse);
     let since = lines.next().and_then(|line| line.strip_prefix(&fingerprint(config, &profile))?.trim().parse().ok());
@@ -62,7 +59,14 @@ pub fn load(config: &Config, has_seed_provider: bool) -> Arc<Verifier> {
     let verifier = Arc::new(Verifier::default());
     verifier.configure(profile, cluster_id.unwrap_or_else(new));
     verifier.set_log_version(Version::OLDEST.number());
+    use_passwords(config, &verifier);
     verifier
+}
+
+/// Lets this node prove to others that it knows the passwords in use, and recognize their proofs.
+pub fn use_passwords(config: &Config, verifier: &Verifier) {
+    let passwords = config.passwords();
+    verifier.set_passwords(passwords.iter().flat_map(Passwords::all));
 }
 
 /// Returns a checksum of the node's address and of everything that a handshake compares.
@@ -75,7 +79,7 @@ fn fingerprint(config: &Config, profile: &NodeProfile) -> String {
 
 /// Saves the `ClusterId` and the `Holders` after each change, for as long as it is polled. `restored` needs no saving.
 pub async fn keep_saved(config: Config, verifier: Arc<Verifier>, restored: Option<Holders>) {
-    let Some(path) = state_file::path_of_rack(&config, PREFIX) else { return };
+    let path = state_file::path_of_rack(&config, PREFIX);
     let changed = Arc::new(Notify::new());
     let notify = changed.clone();
     verifier.listen(move || notify.notify_one());

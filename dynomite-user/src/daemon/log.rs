@@ -61,16 +61,16 @@ pub struct LogThread {
 }
 
 pub fn has_files(config: &Config) -> bool {
-    state_file::path(config, "log").is_some_and(|path| path.exists())
+    state_file::path(config, "log").exists()
 }
 
 /// A note is an empty file in the log's directory.
-fn note_path(config: &Config, note: Note) -> Option<PathBuf> {
-    Some(state_file::path(config, "log")?.join(note.name()))
+fn note_path(config: &Config, note: Note) -> PathBuf {
+    state_file::path(config, "log").join(note.name())
 }
 
 pub fn has_note(config: &Config, note: Note) -> bool {
-    note_path(config, note).is_some_and(|path| path.exists())
+    note_path(config, note).exists()
 }
 
 /// Stops a node whose configuration rules out the log, when its cluster turns out to have the log.
@@ -94,11 +94,8 @@ fn limits(config: &Config) -> Limits {
     // A batch has the replies of many clients, so a low limit for one reply does not apply to it.
     let defaults = ByteLimits::of_budget(config.memory_budget());
     let (replies, calls) = (config.byte_limits().reply.max(defaults.reply), defaults.request);
-    match state_file::path(config, "log") {
-        // The files have all that the memory has.
-        Some(_) => Limits { memory: memory.min(disk.try_into().unwrap_or(usize::MAX)), disk, replies, calls },
-        None => Limits { memory, disk: 0, replies, calls },
-    }
+    // The files have all that the memory has.
+    Limits { memory: memory.min(disk.try_into().unwrap_or(usize::MAX)), disk, replies, calls }
 }
 
 impl Cluster {
@@ -150,12 +147,12 @@ impl ModeEnvironment for Cluster {
     }
 
     fn try_log_files(&self) -> io::Result<()> {
-        let missing = state_file::path(&self.config, "log").filter(|files| !files.is_dir());
-        missing.map_or(Ok(()), |files| fs::create_dir(&files).and_then(|()| fs::remove_dir(&files)))
+        let files = state_file::path(&self.config, "log");
+        if files.is_dir() { Ok(()) } else { fs::create_dir(&files).and_then(|()| fs::remove_dir(&files)) }
     }
 
     fn delete_log_files(&self) -> io::Result<()> {
-        state_file::path(&self.config, "log").filter(|files| files.exists()).map_or(Ok(()), fs::remove_dir_all)
+        if self.has_log_files() { fs::remove_dir_all(state_file::path(&self.config, "log")) } else { Ok(()) }
     }
 
     fn has_note(&self, note: Note) -> bool {
@@ -163,7 +160,7 @@ impl ModeEnvironment for Cluster {
     }
 
     fn save_note(&self, note: Note, holds: bool) -> io::Result<()> {
-        match note_path(&self.config, note).filter(|_| self.has_log_files()) {
+        match self.has_log_files().then(|| note_path(&self.config, note)) {
             Some(path) if holds => state_file::replace(&path, ".new", b"").map(drop),
             Some(path) => state_file::remove(&path),
             None => Ok(()),
@@ -188,9 +185,6 @@ impl WriterThread for Writers {
         // Without it every start counts as one after a power failure.
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")
             .unwrap_or_else(|_| format!("{:?}", std::time::SystemTime::now()));
-        let directory = state_file::path(&cluster.config, "log");
-        let host = fs::read_to_string("/proc/sys/kernel/hostname").ok().filter(|_| directory.is_none());
-        let host = host.map(|name| format!("{name}:{}", cluster.config.dyn_listen.port));
         // `stop` must either find the writer, or prevent its start.
         let mut thread = lock(&self.thread);
         if control.node.is_draining() {
@@ -198,9 +192,9 @@ impl WriterThread for Writers {
         }
         let (prepared, node, (sender, ended)) = (self.prepared.take()?, begin(), channel());
         let options = Options {
-            settings: Settings { greeting: self.io.greeting.clone(), boot, host, ..settings },
+            settings: Settings { greeting: self.io.greeting.clone(), boot, ..settings },
             id: node.id(),
-            directory,
+            directory: state_file::path(&cluster.config, "log"),
             name: format!("dynomite-log-{:08x}", crc32fast::hash(cluster.config.dyn_listen.to_string().as_bytes())),
             clock: cluster.clock,
             writes: WriteTracker::new(control.requests.versions()),

@@ -12,6 +12,8 @@ use super::former_members::FormerMembers;
 use super::{members, state_file};
 use crate::config::Config;
 
+pub const PREFIX: &str = "members";
+
 pub struct MembersFile {
     path: PathBuf,
     /// This node and `dyn_seeds`. They are not saved, and win over what is.
@@ -27,9 +29,9 @@ pub fn saved(mut config: Config) -> Vec<Seed> {
 }
 
 impl MembersFile {
-    /// `None`: there is no gossip, or no directory.
+    /// `None`: there is no gossip.
     pub fn of(config: &Config) -> Option<MembersFile> {
-        let path = state_file::path(config, "members").filter(|_| config.enable_gossip)?;
+        let path = config.enable_gossip.then(|| state_file::path(config, PREFIX))?;
         Some(MembersFile { path, configured: members::topology(config).ok()? })
     }
 

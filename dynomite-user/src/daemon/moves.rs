@@ -11,7 +11,7 @@ use dynomite_cluster::seeds::{environment, list};
 use dynomite_ring::{PeerId, Token, Topology, tokens_of};
 
 use super::arrival::KnownPlace;
-use super::{ring_file, state_file};
+use super::{ring_file, state_directory, state_file};
 use crate::config::{Config, advertise};
 
 const OWN: &str = "-";
@@ -20,7 +20,7 @@ const OWN: &str = "-";
 type Histories = BTreeMap<String, Vec<Vec<Token>>>;
 
 pub struct Moves {
-    path: Option<PathBuf>,
+    path: PathBuf,
     own_address: String,
     histories: Histories,
 }
@@ -40,13 +40,13 @@ fn load(path: &Path) -> Result<Histories, String> {
 
 /// Returns the token in the names of this node's files, if an operator has written the tokens of a move into its configuration.
 fn former_file_token(config: &Config) -> Option<Token> {
-    let has_file = |prefix| state_file::path(config, prefix).is_some_and(|path| path.exists());
-    let start = format!("{}-", state_file::path_of_rack(config, "moves")?.file_name()?.to_str()?);
+    let has_file = |prefix| state_file::path(config, prefix).exists();
+    let start = format!("{}-", state_file::path_of_rack(config, "moves").file_name()?.to_str()?);
     let token_of = |entry: std::fs::DirEntry| {
         let token = entry.file_name().to_str()?.strip_prefix(&start)?.parse().ok()?;
         is_same(load(&entry.path()).ok()?.get(OWN)?.first()?, &config.tokens).then_some(Token(token))
     };
-    let entries = std::fs::read_dir(state_file::directory(config)?).ok()?;
+    let entries = std::fs::read_dir(state_directory::of(config)).ok()?;
     entries.flatten().find_map(token_of).filter(|_| !has_file("hints") && !has_file(ring_file::PREFIX))
 }
 
@@ -55,12 +55,11 @@ impl Moves {
     pub fn restore(config: &mut Config) -> Moves {
         config.file_token = config.file_token.or_else(|| former_file_token(config));
         let path = state_file::path(config, "moves");
-        let loaded = path.as_deref().map(load).transpose();
-        let loaded =
-            loaded.inspect_err(|why| tracing::warn!("{why}: this node starts with the tokens of its configuration"));
+        let loaded = load(&path)
+            .inspect_err(|why| tracing::warn!("{why}: this node starts with the tokens of its configuration"));
         // With one rack the saved ring has the tokens, and also says whether a move was finished.
-        let has_saved_ring = state_file::path(config, ring_file::PREFIX).is_some_and(|path| path.exists());
-        let histories = loaded.ok().flatten().unwrap_or_default();
+        let has_saved_ring = state_file::path(config, ring_file::PREFIX).exists();
+        let histories = loaded.unwrap_or_default();
         let moves = Moves { path, own_address: advertise::address(config, &environment).to_string(), histories };
         if !has_saved_ring {
             moves.correct(config);
@@ -148,10 +147,8 @@ impl Moves {
         let line = |(address, history): (&String, &Vec<Vec<Token>>)| {
             history.iter().fold(address.clone(), |line, tokens| line + " " + &list::text(tokens)) + "\n"
         };
-        if let Some(path) = &self.path
-            && let Err(error) = state_file::save(path, &self.histories.iter().map(line).collect::<String>())
-        {
-            tracing::warn!("the new tokens are not saved in {}: {error}", path.display());
+        if let Err(error) = state_file::save(&self.path, &self.histories.iter().map(line).collect::<String>()) {
+            tracing::warn!("the new tokens are not saved in {}: {error}", self.path.display());
         }
     }
 }
@@ -167,7 +164,7 @@ mod tests {
         let moves = Moves::restore(&mut config);
         let topology = members::topology(&config).unwrap();
         let tokens: Vec<String> = topology.nodes().map(|(_, node)| list::tokens(node)).collect();
-        let hints = state_file::path(&config, "hints").unwrap();
+        let hints = state_file::path(&config, "hints");
         (moves, topology, format!("{} {}", tokens.join(" "), hints.file_name().unwrap().display()))
     }
 

@@ -68,6 +68,7 @@ pub fn create_admin(
         started,
         // The kernel's section brings the counts of what the kernel answers up to date, so the commands come after it.
         sections: vec![cluster.peer_registry.clone(), cluster.clone(), kernel.clone(), healer.clone(), command_counts],
+        peer_tls: cluster.tls.clone(),
         peer_registry: Some(cluster.peer_registry.clone()),
         kernel: Some(kernel.clone()),
         join: Some(jobs.clone()),
@@ -184,7 +185,16 @@ pub fn listen(
 
 /// Returns the credentials for the stats ports in a configuration whose secrets are read. `ADMIN_TOKEN` replaces its token.
 pub fn operator_of(config: &Config) -> Result<Operator, String> {
-    let tls = (!config.stats_tls.are_absent()).then(|| dynomite_tls::operators::client(&config.stats_tls));
     let token = std::env::var(ADMIN_TOKEN).ok().or_else(|| config.admin_token.clone());
-    Ok(Operator { token, tls: tls.transpose().map_err(|why| format!("stats_tls: {why}"))? })
+    let tls = match () {
+        () if !config.stats_tls.are_absent() => {
+            Some(dynomite_tls::operators::client(&config.stats_tls).map_err(|why| format!("stats_tls: {why}"))?)
+        }
+        () if token.is_some() && config.requires_peer_tls() => {
+            let ca = config.peer_tls.files.ca.clone();
+            Some(dynomite_tls::operators::client_of_members(ca).map_err(|why| format!("peer_tls: {why}"))?)
+        }
+        () => None,
+    };
+    Ok(Operator { token, tls })
 }

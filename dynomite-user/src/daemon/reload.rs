@@ -63,6 +63,7 @@ impl Reloader {
     pub(super) fn use_passwords(&self) -> Result<(), String> {
         let in_use = lock(&self.in_use);
         self.control.accounts.replace_users(in_use.config.load_users()?);
+        super::identity::use_passwords(&in_use.config, &self.control.members.verifier);
         self.apply(&in_use.config, &[]);
         Ok(())
     }
@@ -74,7 +75,7 @@ impl Reloader {
             self.control.switches.set_read_consistency(config.read_consistency);
         }
         if has("write_consistency") {
-            self.control.switches.set_write_consistency(config.write_consistency);
+            self.control.switches.choose_write_consistency(config.write_consistency);
         }
         self.log.set_format(log_format(config));
         self.cluster.reload_log_limits(config);
@@ -230,13 +231,13 @@ impl Service for Reloader {
         };
         let (keyspace, info, server) = ask().map_err(|error| format!("the datastore does not answer: {error}"))?;
         let field = |name: &str| info_fields::value_of(&info, name).unwrap_or_default();
-        let is_served = |(number, _): &(u32, u64)| config.served_databases().of_datastore(*number).is_some();
+        let served = self.control.replication.mode.served(config.served_databases());
+        let is_served = |(number, _): &(u32, u64)| served.of_datastore(*number).is_some();
         let keys = info_fields::keyspace(&keyspace).filter(is_served).map(|(_, keys)| keys).sum();
         let [memory_bytes, memory_bytes_max, memory_bytes_at_start] =
             ["used_memory", "maxmemory", "used_memory_startup"].map(|name| field(name).parse().unwrap_or(0));
         let evicts = field("maxmemory_policy") != "noeviction";
         let id = info_fields::value_of(&server, "run_id");
-        let served = config.served_databases();
         let databases = served.iter().map(|database| served.at_datastore(database)).collect();
         let expiring = info_fields::keyspace_with_deadlines(&keyspace).map(|(number, _, expiring)| (number, expiring));
         let keys_expiring = expiring.filter(is_served).map(|(_, keys)| keys).sum();
@@ -268,12 +269,8 @@ impl Service for Reloader {
     }
 
     fn missing_options(&self) -> Vec<String> {
-        if !self.control.replication.mode.has_log() {
-            return Vec::new();
-        }
-        let profile = self.control.members.verifier.profile();
-        let options = [("state_directory", !profile.has_directory), ("cluster_name", profile.cluster_name.is_none())];
-        options.into_iter().filter(|(_, is_missing)| *is_missing).map(|(name, _)| name.to_owned()).collect()
+        let lacks_name = self.control.replication.mode.has_log() && self.config().cluster_name.is_none();
+        lacks_name.then(|| "cluster_name".to_owned()).into_iter().collect()
     }
 
     fn await_clients(&self) {

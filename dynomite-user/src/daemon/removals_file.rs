@@ -10,7 +10,7 @@ use crate::config::Config;
 const PREFIX: &str = "removals";
 
 pub fn restore(config: &Config, verifier: &Verifier) {
-    let Some(path) = state_file::path(config, PREFIX) else { return };
+    let path = state_file::path(config, PREFIX);
     let parse = |text: String| Removals::parse(text.trim_end()).ok_or_else(|| format!("{} is damaged", path.display()));
     match state_file::load(&path).and_then(|text| text.map(parse).transpose()) {
         Ok(saved) => verifier.restore_removals(saved.unwrap_or_default()),
@@ -19,7 +19,7 @@ pub fn restore(config: &Config, verifier: &Verifier) {
 }
 
 pub fn save(config: &Config, removals: &Removals) {
-    let Some(path) = state_file::path(config, PREFIX) else { return };
+    let path = state_file::path(config, PREFIX);
     if let Err(error) = state_file::save(&path, &format!("{removals}\n")) {
         tracing::warn!("the removed members are not saved in {}: {error}", path.display());
     }

@@ -37,8 +37,7 @@ pub struct SavedRing {
 
 /// `None`: this node has no file. The error says that it cannot be read, is damaged or has a newer version.
 pub fn load(config: &Config) -> Result<Option<SavedRing>, String> {
-    let Some(path) = state_file::path(config, PREFIX) else { return Ok(None) };
-    Ok(state_file::load(&path)?.and_then(|text| parse(config, &text)))
+    Ok(state_file::load(&state_file::path(config, PREFIX))?.and_then(|text| parse(config, &text)))
 }
 
 /// `None`: it is the file of another node on this host, which had the same token.
@@ -58,7 +57,7 @@ fn parse(config: &Config, text: &str) -> Option<SavedRing> {
 pub fn save(config: &Config, topology: &Topology, role: Option<RingRole>) {
     // A file is named after a token. The next start may have the old one or the new one.
     let paths = [state_file::path(config, PREFIX), state_file::path_of(config, PREFIX, &topology.own().tokens)];
-    for path in paths.into_iter().flatten().collect::<BTreeSet<_>>() {
+    for path in BTreeSet::from(paths) {
         let Some(role) = role else {
             let _ = state_file::remove(&path);
             continue;
@@ -99,7 +98,7 @@ mod tests {
             assert!(membership.restore(&saved.tokens, &saved.peers), "{configured}");
             assert_eq!(fingerprint(membership.topology(), true), fingerprint(&ring, true), "{configured}");
         }
-        let path = state_file::path(&config, PREFIX).unwrap();
+        let path = state_file::path(&config, PREFIX);
         let whole = fs::read(&path).unwrap();
         for length in 0..whole.len() {
             fs::write(&path, &whole[..length]).unwrap();

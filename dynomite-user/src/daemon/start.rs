@@ -13,7 +13,7 @@ use dynomite_mode::{Configured, Note, Start};
 use dynomite_protocol::Protocol;
 use dynomite_replication::MemberJobs;
 use dynomite_replication::healing::absence::others_serve;
-use dynomite_ring::NodeState;
+use dynomite_ring::{ConsistencyLevel, NodeState};
 use dynomite_state::{Control, DatastoreFault, GossipInbox, MissingData, Setting, Verifier, fence};
 use tokio::sync::oneshot;
 
@@ -81,6 +81,9 @@ pub fn create_components(
     let (workers, resolver) = (workers_of(&config), Arc::<Resolver>::default());
     let control = Arc::new(create_control(&config, &options, seeds.verifier.clone(), workers)?);
     control.switches.set_settings(settings);
+    control.switches.follow_ring(&topology);
+    let is_spared = config.databases.is_none() && super::log::has_note(&config, Note::OnlyFirstDatabase);
+    seeds.verifier.set_has_one_database(is_spared || config.served_databases().count == 1);
     control.members.set_cluster(members::view(&config, &topology, &resolver));
     // A replaced process was there until now.
     let may_copy = config.protocol == Protocol::Resp && !options.embedded_datastore;
@@ -148,7 +151,8 @@ fn create_control(
 ) -> anyhow::Result<Control> {
     // `MemberJobs::begin` ends JOINING.
     let state = if fills_at_start(config, options) { NodeState::Joining } else { NodeState::Normal };
-    let mut control = Control::new(config.read_consistency, config.write_consistency, state);
+    let mut control = Control::new(config.read_consistency, ConsistencyLevel::DcOne, state);
+    control.switches.choose_write_consistency(config.write_consistency);
     control.members.verifier = verifier;
     let users = config.load_users().map_err(|error| anyhow!("acl_file: {error}"))?;
     let source = config.acl_file.is_some().then(|| config.clone());

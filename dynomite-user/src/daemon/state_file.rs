@@ -11,34 +11,28 @@ use std::path::{Path, PathBuf};
 
 use dynomite_common::token::Token;
 
+use super::state_directory;
 use crate::config::Config;
 
 /// The version of all text files.
 const VERSION: u32 = 2;
 const VERSION_LINE: &str = "# version ";
 
-/// Returns the directory. `None`: the node keeps no state.
-pub fn directory(config: &Config) -> Option<PathBuf> {
-    // systemd names it for a service with StateDirectory=.
-    let of_service = || std::env::var_os("STATE_DIRECTORY").filter(|path| !path.is_empty()).map(PathBuf::from);
-    config.state_directory.clone().or_else(of_service)
-}
-
 /// Returns the path of a file. The name has the node's place, so several nodes may share a directory.
-pub fn path(config: &Config, prefix: &str) -> Option<PathBuf> {
+pub fn path(config: &Config, prefix: &str) -> PathBuf {
     path_of(config, prefix, config.file_token.as_ref().map_or(&config.tokens, std::slice::from_ref))
 }
 
 /// The same for a configuration with other tokens.
-pub fn path_of(config: &Config, prefix: &str, tokens: &[Token]) -> Option<PathBuf> {
-    let mut path = path_of_rack(config, prefix)?.into_os_string();
+pub fn path_of(config: &Config, prefix: &str, tokens: &[Token]) -> PathBuf {
+    let mut path = path_of_rack(config, prefix).into_os_string();
     path.push(format!("-{}", tokens.first().copied().unwrap_or_default().0));
-    Some(path.into())
+    path.into()
 }
 
 /// The same for a file that stays with the node when its tokens change.
-pub fn path_of_rack(config: &Config, prefix: &str) -> Option<PathBuf> {
-    Some(directory(config)?.join(format!("{prefix}-{}-{}", config.datacenter, config.rack).replace('/', "_")))
+pub fn path_of_rack(config: &Config, prefix: &str) -> PathBuf {
+    state_directory::of(config).join(format!("{prefix}-{}-{}", config.datacenter, config.rack).replace('/', "_"))
 }
 
 /// Returns the content of a text file. `None`: there is no file. The error says why it cannot be used.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dynomite_base::always;
-use dynomite_replication::healing::missed::pass_on;
 use dynomite_ring::NodeState;
 use tokio::runtime::Runtime;
 
@@ -64,14 +63,6 @@ pub fn serve_and_drain(
         departure::record(&parts.config, true);
     }
     log.into_iter().for_each(LogThread::stop);
-    if is_drained
-        && replaced.is_none()
-        && !parts.hint_file.is_kept()
-        && cluster.settings.has_redis
-        && let Err(why) = pass_on(&*cluster)
-    {
-        tracing::warn!("the hints of this node are lost, because it has no state_directory: {why}");
-    }
     // The reply to `restart` or `drain` may not be written yet.
     stats_port.stop.notify_one();
     let _ = runtime.block_on(stats_port.task);

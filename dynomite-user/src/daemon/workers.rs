@@ -422,6 +422,8 @@ fn settings(config: &Config, source: &SettingsSource) -> event_loop::WorkerSetti
         client_outstanding_max: config.client_outstanding_max,
         peers_in_max: PEERS_IN_MAX,
         only_members: config.peer_allow == PeerAllow::Members,
+        peers_need_secret: config.peers_need_secret(),
+        datastore_checks_replicas: config.requirepass.is_some() && config.datastore_user.is_none(),
         busy_clients_max: config.kernel.busy_clients_max,
         preconnect: config.preconnect,
         timeout: config.timeout,

@@ -59,6 +59,10 @@ pub enum ControlMessage {
     Topology(Arc<Topology>, PendingConfirmation),
     /// The log's writer has answered the calls with these numbers.
     Answers(Vec<(u64, Outcome)>),
+    /// Writes that the datastore has executed are committed, or rolled back.
+    Settled {
+        has_rollback: bool,
+    },
     /// A line for the clients that have sent MONITOR.
     Monitored(Arc<[u8]>),
     Cache(CacheNews),
@@ -193,6 +197,7 @@ pub(super) impl Worker {
                 }
                 Ok(ControlMessage::Settings(settings)) => self.set_settings(*settings),
                 Ok(ControlMessage::Answers(answers)) => self.on_answers(answers.into_iter()),
+                Ok(ControlMessage::Settled { has_rollback }) => self.on_writes_settled(has_rollback),
                 Ok(ControlMessage::Monitored(line)) => self.coordinator.on_monitored(&line, &mut self.io),
                 Ok(ControlMessage::Cache(news)) => self.coordinator.on_cache_news(&news, self.io.now, &mut self.io),
                 Ok(ControlMessage::Kernel(handle)) => self.set_fast_path(handle),

@@ -5,7 +5,7 @@ use dynomite_protocol::peer::PeerServerCodec;
 use dynomite_proxy::connection::descriptors::DescriptorUse;
 use dynomite_proxy::connection::peer_server::{PeerServer, Role};
 use dynomite_proxy::coordinator::Requester;
-use dynomite_state::{GossipKind, PeerDirectory, ReceivedGossip};
+use dynomite_state::{GossipKind, Owed, PeerDirectory, ReceivedGossip};
 use easy_ext::ext;
 
 use super::Worker;
@@ -29,14 +29,19 @@ pub(super) impl Worker {
             return self.io.limited_log.no_descriptor(self.io.now);
         };
         let may_be_plain = self.may_be_plain(&stream);
+        let owed = match stream.peer_ip() {
+            _ if !self.settings.peers_need_secret => Owed::Nothing,
+            Some(ip) if self.io.peers.peer_registry.may_be_member(ip) => Owed::PasswordIfNew,
+            _ => Owed::Password,
+        };
         let Some(stream) = self.secure_peer(stream, may_be_plain) else { return };
         // A C node has no TLS, and the gossip that greets it is in plaintext.
-        if let (Some(inbox), Some(ip), true) = (&self.inbox, stream.peer_ip(), may_be_plain)
+        if let (Some(inbox), Some(ip), true) = (&self.inbox, stream.peer_ip(), may_be_plain && owed != Owed::Password)
             && !self.io.peers.peer_registry.at_address(ip).is_some_and(|peer| peer.is_ours())
         {
             inbox.put(ReceivedGossip { payload: Vec::new(), kind: GossipKind::Connected, sender: Some(ip) });
         }
-        let role = Role::Peer(Box::new(PeerServer::new(PeerServerCodec::new(self.settings.protocol))));
+        let role = Role::Peer(Box::new(PeerServer::new(PeerServerCodec::new(self.settings.protocol), owed)));
         if self.enter(stream, None, role, Requester::Peer, lease).is_none() {
             return;
         }

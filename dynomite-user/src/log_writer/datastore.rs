@@ -11,6 +11,22 @@ use super::{DATASTORE, REOPEN, Thread};
 const DATASTORE_REDIAL: Duration = Duration::from_millis(50);
 
 impl Thread {
+    #[inline]
+    pub(super) fn show_open_batches(&mut self) {
+        let open = self.writer.open_batches();
+        if open != self.open_batches {
+            let before = std::mem::replace(&mut self.open_batches, open);
+            self.surroundings.show_open_batches(open, open.rollbacks != before.rollbacks);
+        }
+    }
+
+    /// The replicas end, so this process will not learn the fate of their batches.
+    pub(super) fn abandon_open_batches(&mut self) {
+        if self.open_batches.range.take().is_some() {
+            self.surroundings.show_open_batches(self.open_batches, true);
+        }
+    }
+
     pub(super) fn maintain_datastore(&mut self) {
         let timeout = |pipe: &Pipe| if pipe.is_connected() { HANDSHAKE_TIMEOUT_MAX } else { REOPEN };
         let is_stuck = |pipe: &Pipe| !pipe.is_established && self.now.since(pipe.heard_at) > timeout(pipe);

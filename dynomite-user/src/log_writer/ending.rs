@@ -21,6 +21,7 @@ impl Thread {
     #[cold]
     pub(super) fn end(mut self) -> Option<Prepared> {
         self.end_log();
+        self.abandon_open_batches();
         (!self.is_stopping).then_some(Prepared {
             poll: self.poll?,
             registry: self.registry,
@@ -31,9 +32,8 @@ impl Thread {
     }
 
     fn delete_files(&mut self) {
-        if let Some(directory) = &self.options.directory
-            && let Err(error) = std::fs::remove_dir_all(directory)
-        {
+        let directory = &self.options.directory;
+        if let Err(error) = std::fs::remove_dir_all(directory) {
             tracing::warn!("the log in {} is not deleted: {error}", directory.display());
         }
         self.files = None;
@@ -49,6 +49,7 @@ impl Thread {
             Stage::Closing(until) if self.writer.may_close() || until <= self.now => {
                 // A power failure must not leave the last record without those before it.
                 let is_synced = self.is_stopping && self.files.as_ref().is_some_and(|files| files.sync().is_ok());
+                self.abandon_open_batches();
                 self.writer.close(is_synced);
                 let output = self.writer.advance();
                 self.perform(output);

@@ -8,7 +8,9 @@ use std::sync::{Arc, Mutex};
 
 use dynomite_base::{Clock, Stats, lock};
 use dynomite_log::call::{Caller, Failure, Outcome, Submission};
-use dynomite_log::{Limits, NodeFacts, NodeId, Observation, Remainder, Ring, Settings, Status, Vector, Writer};
+use dynomite_log::{
+    Limits, NodeFacts, NodeId, Observation, OpenBatches, Remainder, Ring, Settings, Status, Vector, Writer,
+};
 use dynomite_proxy::connection::transport::UnixSocket;
 use dynomite_ring::{TokenSet, Topology};
 use dynomite_state::WriteTracker;
@@ -49,6 +51,8 @@ pub trait Surroundings: Send {
     fn observe(&mut self, observation: Observation);
     /// When this returns, nothing reads a datastore that is not readable.
     fn set_readable(&mut self, is_readable: bool);
+    /// When this returns, no client is told of these batches before a later call leaves them out.
+    fn show_open_batches(&self, open: OpenBatches, has_rollback: bool);
     fn show(&mut self, status: Status);
 }
 
@@ -121,8 +125,7 @@ pub struct Prepared {
 pub struct Options {
     pub settings: Settings,
     pub id: NodeId,
-    /// `None`: the log is only in memory.
-    pub directory: Option<PathBuf>,
+    pub directory: PathBuf,
     /// Identifies the node on its host. Only one process with this name has the replica.
     pub name: String,
     pub clock: Clock,

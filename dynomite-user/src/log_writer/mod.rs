@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 use dynomite_log::record::Recovered;
-use dynomite_log::{EndTimer, Limits, NodeId, Output, Ring, Writer};
+use dynomite_log::{EndTimer, Limits, NodeId, OpenBatches, Output, Ring, Writer};
 use dynomite_ring::Topology;
 use mio::{Events, Poll, Registry, Token};
 use tokio::sync::oneshot;
@@ -80,6 +80,8 @@ struct Thread {
     station: Arc<Station>,
     /// The writer's last word on its datastore that the node has got.
     is_readable: bool,
+    /// The same for the writes that may be rolled back.
+    open_batches: OpenBatches,
     commands: Receiver<Command>,
     options: Options,
     writer: Writer,
@@ -123,6 +125,7 @@ impl Thread {
             wakes_at: Moment(0),
             station: prepared.station,
             is_readable: false,
+            open_batches: OpenBatches::default(),
             commands: prepared.commands,
             options,
             writer,
@@ -320,23 +323,18 @@ impl Thread {
             let name = SocketAddr::from_abstract_name(&self.options.name);
             self.claim = name.and_then(|name| UnixDatagram::bind_addr(&name)).ok();
         }
-        let opened = match (&self.claim, &self.options.directory) {
-            (None, _) => return,
-            (_, None) => Ok((None, Vec::new())),
-            (_, Some(directory)) => {
-                let opened = match self.last_error.is_empty() {
-                    true => Some(Files::open(directory)),
-                    false => self.opening.get_or_insert_with(|| open_aside(directory.clone())).try_recv().ok(),
-                };
-                let Some(opened) = opened else { return };
-                self.opening = None;
-                opened.map(|(files, recovered)| (Some(files), recovered))
-            }
+        let directory = &self.options.directory;
+        let opened = match self.last_error.is_empty() {
+            _ if self.claim.is_none() => return,
+            true => Some(Files::open(directory)),
+            false => self.opening.get_or_insert_with(|| open_aside(directory.clone())).try_recv().ok(),
         };
+        let Some(opened) = opened else { return };
+        self.opening = None;
         self.look_at_clock();
         match opened {
             Ok((files, recovered)) => {
-                self.files = files;
+                self.files = Some(files);
                 self.writer.open(recovered);
                 if !std::mem::take(&mut self.last_error).is_empty() {
                     tracing::info!("the log is written again");
@@ -350,13 +348,13 @@ impl Thread {
     fn fail(&mut self, error: &io::Error, discarded: Output) {
         let text = error.to_string();
         if text != self.last_error {
-            let directory = self.options.directory.clone().unwrap_or_default();
             tracing::error!(
                 "the log in {} cannot be used: {text}; other replicas serve this node's clients",
-                directory.display()
+                self.options.directory.display()
             );
         }
         (self.files, self.last_error, self.opens_at) = (None, text, self.now + REOPEN);
+        self.abandon_open_batches();
         self.writer.on_disk_failed(discarded);
         self.lose_datastore();
         // The other nodes must not wait for the messages that were discarded.
@@ -389,7 +387,7 @@ impl Thread {
         self.surroundings.set_readable(self.is_readable);
     }
 
-    /// Takes the rest of an output's work with the files. A node without files drops it.
+    /// Takes the rest of an output's work with the files.
     #[cold]
     fn read_files(&mut self, output: &mut Output) {
         output.files.clear();
@@ -408,6 +406,7 @@ impl Thread {
         for observation in output.observations.drain(..) {
             self.surroundings.observe(observation);
         }
+        self.show_open_batches();
         // Replies leave first, unless the other replicas have yet to get their entries.
         if !output.answers.is_empty() && output.messages.iter().all(|(_, envelope)| envelope.is_acknowledgement()) {
             self.surroundings.answer(&mut output.answers);

@@ -32,12 +32,11 @@ pub fn or_abort<T>(work: impl FnOnce() -> T) -> T {
 
 /// Runs the writer until it ends.
 pub fn run(thread: Thread) -> Option<Prepared> {
-    let period = if thread.options.directory.is_some() { PERIOD } else { Duration::MAX };
     let (shared, (sender, ended)) = (thread.station.clone(), channel());
     *lock(&shared.thread) = Some(thread);
     let mut writing = spawn(&shared, &sender);
     loop {
-        match ended.recv_timeout(period) {
+        match ended.recv_timeout(PERIOD) {
             Err(RecvTimeoutError::Timeout) => {}
             result => return result.ok().flatten(),
         }

@@ -13,8 +13,8 @@ use super::copy::{self, Source, TIMEOUT};
 use super::say;
 use crate::config::Config;
 use crate::daemon::conversation::with_server;
-use crate::daemon::delete_log_state;
 use crate::daemon::peer_call::connect;
+use crate::daemon::{delete_log_state, state_directory};
 
 pub fn run(config: &Config) -> anyhow::Result<()> {
     // A node closes its stats port last.
@@ -28,8 +28,9 @@ pub fn run(config: &Config) -> anyhow::Result<()> {
     }
     let address = &config.datastore.address;
     remove_traces(config).with_context(|| format!("the datastore at {address}"))?;
-    if let Some(directory) = delete_log_state(config.clone()).context("state_directory")? {
-        say!("The log in {} is deleted.", directory.display());
+    match delete_log_state(config.clone()).context("state_directory")? {
+        Some(directory) => say!("The log in {} is deleted.", directory.display()),
+        None => say!("No log is in {}.", state_directory::of(config).display()),
     }
     say!("The datastore at {address} is a standalone server now.");
     Ok(())

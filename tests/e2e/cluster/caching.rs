@@ -227,6 +227,8 @@ pub fn check_own_writes_expiry_and_flushes(cluster: &Cluster) {
         caching.ask("INCR own");
         assert_eq!(caching.get("own"), count.to_string());
     }
+    // The other node has nothing to expire before it has the key.
+    cluster.until_equal();
     for (line, heard) in [("PEXPIRE own 1", "own"), ("FLUSHALL", "*")] {
         caching.get("own");
         caching.heard.clear();

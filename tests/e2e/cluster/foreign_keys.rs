@@ -12,11 +12,12 @@ fn keys_of(cluster: &Cluster, member: usize, prefix: &str) -> impl Iterator<Item
     (0..).map(move |number| format!("{prefix}{number}")).filter(move |key| cluster.owners(key)[0] == member)
 }
 
+const LENIENT: &str = "strict_script_keys: false";
 const NOT_LOCAL: &str = "ERR Script attempted to access a non local key";
 
 #[test]
 fn undeclared_keys_of_another_owner_are_counted_and_their_prefix_is_named() {
-    let Some(cluster) = Cluster::start(at_quorum(Shape::log(1, 2, 2))) else { return };
+    let Some(cluster) = Cluster::start(at_quorum(Shape::log(1, 2, 2)).line(LENIENT)) else { return };
     cluster.until_led();
     let (mut client, tags) = (cluster.client(0), keys_of(&cluster, 0, "app:tags:").next().unwrap());
     let [own, other] = [0, 1].map(|member| keys_of(&cluster, member, "app:item:").next().unwrap());
@@ -41,7 +42,7 @@ fn undeclared_keys_of_another_owner_are_counted_and_their_prefix_is_named() {
 fn strict_script_keys_refuses_exactly_the_keys_of_other_owners() {
     for options in ["hash_tag: '{}';hash_prefixes: ['rq:']", "hash: redis_cluster", "hash: md5;hash_tag: '{}'"] {
         let shape = options.split(';').fold(at_quorum(Shape::log(1, 2, 2)), Shape::line);
-        let Some(cluster) = Cluster::start(shape.line("strict_script_keys: true")) else { return };
+        let Some(cluster) = Cluster::start(shape) else { return };
         cluster.until_led();
         let (mut client, mut datastore) = (cluster.client(0), cluster.datastores().remove(0));
         let names = (0..40).map(|number| "k\u{e9}y:".repeat(number % 4) + &(number * number * 7).to_string());
@@ -99,7 +100,7 @@ fn a_listing_in_a_script_is_refused_unless_its_pattern_has_one_owner() {
 
 #[test]
 fn a_listing_in_a_script_is_counted() {
-    let Some(cluster) = Cluster::start(at_quorum(Shape::log(1, 2, 2))) else { return };
+    let Some(cluster) = Cluster::start(at_quorum(Shape::log(1, 2, 2)).line(LENIENT)) else { return };
     cluster.until_led();
     let script = "return #redis.call('KEYS', 'app:*')";
     assert_eq!(cluster.client(0).call(["EVAL", script, "1", "app:lock"]), Value::Integer(0));
@@ -111,7 +112,7 @@ fn cleanup_deletes_only_what_the_owner_has() {
     let (other_value, other_deadline) = (&["of the owner"][..], &["of the script", "EX", "900"][..]);
     for (has_log, of_owner) in [(true, other_value), (true, other_deadline), (false, other_value)] {
         let shape = if has_log { Shape::log(1, 2, 2) } else { Shape::plain(1, 2, 2) };
-        let Some(cluster) = Cluster::start(at_quorum(shape)) else { return };
+        let Some(cluster) = Cluster::start(at_quorum(shape).line(LENIENT)) else { return };
         if has_log {
             cluster.until_led();
         }

@@ -188,11 +188,6 @@ fn check_return(shape: Shape, meanwhile: impl FnOnce(&mut Cluster)) {
 }
 
 #[test]
-fn a_node_without_a_file_passes_its_hints_on_when_it_stops() {
-    check_return(Shape::plain(1, 3, 1), |cluster| _ = cluster.members[0].node.stop());
-}
-
-#[test]
 fn a_replica_whose_hints_were_lost_is_rebuilt_before_it_is_read() {
     let directory = tempfile::tempdir().expect("a directory");
     check_return(Shape::plain(1, 3, 1).line(&format!("state_directory: {}", directory.path().display())), |cluster| {

@@ -219,11 +219,12 @@ fn a_repair_undoes_writes_that_have_passed_the_log() {
 }
 
 #[test]
-fn a_node_without_a_directory_goes_on_after_a_stop_without_a_rebuild() {
+fn a_node_that_has_lost_its_directory_goes_on_after_a_stop_without_a_rebuild() {
     let Some((mut cluster, _)) = start(Shape::log(1, 3, 1)) else { return };
     for member in 0..3 {
         assert_eq!(cluster.client(member).ask("INCR n").integer(), Some(2 * member as i64 + 1));
         assert_eq!(cluster.members[member].node.stop(), Some(0));
+        cluster.members[member].node.lose_state();
         assert_eq!(cluster.client((member + 1) % 3).ask("INCR n").integer(), Some(2 * member as i64 + 2));
         cluster.members[member].node.restart();
         cluster.until_led();
@@ -273,7 +274,8 @@ fn a_cluster_that_requires_the_log_refuses_a_node_without_it() {
     let node = &mut cluster.members[2].node;
     node.settings.lines.push("replication: plain".into());
     node.kill();
-    // With its position in the log the node would not even start.
+    // With its log, or its position in it, the node would not even start.
+    node.lose_state();
     cluster.members[2].datastore.as_mut().unwrap().restart();
     let node = &mut cluster.members[2].node;
     node.launch();

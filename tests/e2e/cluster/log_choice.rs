@@ -188,7 +188,7 @@ fn replicas_that_differ_become_equal_after_the_change_to_the_log() {
     let said = cluster.members[0].node.log();
     assert!(said.find("were compared").is_some_and(|at| said[at..].contains("has changed from plain")), "{said}");
     let values = cluster.client(1).ask("MGET all most only0 only1 only2");
-    assert_eq!(values.elements().iter().map(Value::text).collect::<Vec<_>>()[1..], ["1", "1", "1", "1"]);
+    assert_eq!(values.elements()[1..], [Value::bulk("1"), Value::Null, Value::Null, Value::Null]);
 }
 
 #[test]

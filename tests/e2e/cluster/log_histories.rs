@@ -16,13 +16,14 @@ fn write(cluster: &Cluster, member: usize, level: &str, prefix: &str, count: usi
 }
 
 #[test]
-fn killed_nodes_without_a_directory_keep_what_a_stopped_one_has_missed() {
+fn killed_nodes_that_lose_their_directories_keep_what_a_stopped_one_has_missed() {
     let Some(mut cluster) = start(Shape::log(1, 3, 1)) else { return };
     write(&cluster, 0, "dc_quorum", "old", 20);
     cluster.until_equal();
     assert_eq!(cluster.members[2].node.stop(), Some(0));
     write(&cluster, 0, "dc_quorum", "new", 50);
     cluster.members[..2].iter_mut().for_each(|member| member.node.kill());
+    cluster.members.iter().for_each(|member| member.node.lose_state());
     cluster.members.iter_mut().rev().for_each(|member| member.node.launch());
     cluster.members.iter().for_each(|member| until("the node answers", || member.node.try_stat("uptime").is_some()));
     cluster.until_led();
@@ -37,6 +38,7 @@ fn check_names_both_sides_of_a_divergence_and_resolve_decides() {
     cluster.until_equal();
     cluster.members.iter_mut().for_each(|member| assert_eq!(member.node.stop(), Some(0)));
     cluster.members[..2].iter_mut().for_each(|member| member.datastore.as_mut().unwrap().restart());
+    cluster.members.iter().for_each(|member| member.node.lose_state());
     cluster.members[..2].iter_mut().for_each(|member| member.node.launch());
     for member in &cluster.members[..2] {
         until("the empty nodes begin a cluster", || {
@@ -46,6 +48,13 @@ fn check_names_both_sides_of_a_divergence_and_resolve_decides() {
     let mut client = cluster.client(0);
     (0..16).for_each(|key| assert_eq!(client.call(["SET", &key.to_string(), &"x".repeat(100_000)]), Value::ok()));
     until("entries are dropped", || (0..2).all(|member| cluster.members[member].node.stat("entries_overflowed") > 0));
+    // Each side now has its writes only in its datastores.
+    for member in &mut cluster.members[..2] {
+        assert_eq!(member.node.stop(), Some(0));
+        member.node.lose_state();
+    }
+    cluster.members[..2].iter_mut().for_each(|member| member.node.launch());
+    cluster.members[..2].iter().for_each(|member| until("it is ready", || member.node.try_stat("ready") == Some(1)));
     cluster.members[2].node.launch();
     let hosts: Vec<_> = cluster.members.iter().map(|member| member.place.host).collect();
     until("the third node is set aside", || {

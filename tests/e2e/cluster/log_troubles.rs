@@ -254,9 +254,12 @@ fn the_first_log_leaves_databases_with_keys_alone_until_the_option_is_set() {
     cluster.members.iter_mut().for_each(|member| restart_as_auto(&mut member.node));
     cluster.until_led();
     let is_spared = |node: &Node| in_second_database(node.client(), "GET other").contains("`databases` is not set");
-    assert!(cluster.members.iter().all(|one| is_spared(&one.node) && one.node.log().contains("leaves them alone")));
+    assert!(
+        cluster.members.iter().all(|one| is_spared(&one.node) && one.node.log().contains("serves only database 0"))
+    );
     // Without files the next process rebuilds its datastore.
     cluster.members[1].node.kill();
+    cluster.members[1].node.lose_state();
     assert_eq!(cluster.client(0).ask("SET k v"), Value::ok());
     cluster.members[1].node.restart();
     cluster.until_led();

@@ -159,8 +159,8 @@ fn a_dead_node_returns_only_with_an_empty_datastore() {
 #[test]
 fn a_removed_host_whose_datastore_saves_nothing_stays_outside_when_it_restarts() {
     let directory = tempfile::tempdir().unwrap();
-    let without_files = at_quorum(Shape::plain(1, 3, 1)).line("enable_gossip: true").line("fill_empty_datastore: true");
-    for shape in [three_racks("log", &directory), without_files] {
+    let plain = at_quorum(Shape::plain(1, 3, 1)).line("enable_gossip: true").line("fill_empty_datastore: true");
+    for shape in [three_racks("log", &directory), plain] {
         let Some(mut cluster) = Cluster::start(shape) else { return };
         set_keys(&cluster.members[0].node, "v");
         assert!(cluster.members[2].node.post("/v1/readmit").contains("no removal"));

@@ -131,7 +131,7 @@ fn scripts_without_keys_write_everywhere_or_nowhere() {
             until("it has been executed", || datastore.ask("GET n").text() == "1");
         }
     }
-    let Some(cluster) = start(&[]) else { return };
+    let Some(cluster) = start(&["strict_script_keys: false"]) else { return };
     let mut client = cluster.client(0);
     assert!(client.call(["EVAL", script, "0"]).text().contains("Write commands are not allowed"));
     assert_eq!(client.call(["EVAL", "return ARGV[1]", "0", "x"]).text(), "x");

@@ -10,7 +10,7 @@ fn a_check_names_what_is_down_and_a_rolling_restart_needs_a_healthy_cluster() {
     let file = cluster.members[0].node.write_configuration();
     let check = run(&file, "admin check --wait", 0);
     assert!(check.ends_with("The cluster is healthy: 3 members, 0 problems, 1 warning.\n"), "{check}");
-    assert!(["state_directory", "cluster_name"].iter().all(|name| check.contains(name)), "{check}");
+    assert!(check.contains("cluster_name"), "{check}");
     let finds = |member: &std::net::SocketAddr, finding: &str| {
         until(finding, || {
             let output = command(&file, "admin check").output().unwrap();

@@ -102,11 +102,11 @@ fn a_new_cluster_has_tls_and_a_password_and_added_hosts_follow_their_cluster() {
 }
 
 #[test]
-fn a_new_cluster_with_several_racks_requires_the_log_and_added_hosts_follow_their_cluster() {
+fn a_new_cluster_of_redis_or_with_several_racks_requires_the_log_and_added_hosts_follow_their_cluster() {
     for (first, line) in [
         ("d/r1=a d/r2=b", Some("replication: log")),
         ("d/r1=a e/r1=b --set replication=auto", Some("replication: auto")),
-        ("d/r1=a,b", None),
+        ("d/r1=a,b", Some("replication: log")),
         ("d/r1=a d/r2=b --set data_store=1", None),
         ("d/r1=a d/r2=b --datastore memcached", Some("replication: log")),
         ("d/r1=a,b --datastore memcached", None),

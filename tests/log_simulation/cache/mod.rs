@@ -41,7 +41,7 @@ const SHARES: &[(Feature, u8)] = &[
     (Feature::LargeValues, 10),
     (Feature::Eviction, 25),
     (Feature::SeveralLosses, 20),
-    (Feature::NoDirectory, 10),
+    (Feature::NoVolume, 10),
     (Feature::Flushes, 15),
     (Feature::Overflow, 12),
 ];

@@ -23,7 +23,7 @@ const FEATURE_FAULTS: &[(Feature, &[Fault])] = &[
     (Feature::Removals, &[Fault::RemoveRunning, Fault::RemoveRunning]),
     (Feature::Overflow, &[Fault::Isolate, Fault::CutDatacenter]),
     (Feature::SlowDatastores, &[Fault::SlowDatastore, Fault::SlowDatastore]),
-    (Feature::NoDirectory, &[Fault::Kill, Fault::Kill, Fault::Stop]),
+    (Feature::NoVolume, &[Fault::Kill, Fault::Kill, Fault::Stop]),
     (Feature::Flushes, &[Fault::FlushKeys, Fault::FlushMarker]),
     (Feature::ClockJumps, &[Fault::ClockJump, Fault::ClockJump]),
     (
@@ -108,7 +108,7 @@ impl Run {
         let bandwidth = if has(Feature::LargeValues) || has(Feature::Overflow) { 12_500_000 } else { 1_250_000 };
         for node in &mut world.nodes {
             node.bandwidth = has(Feature::LimitedLinks).then_some(bandwidth);
-            node.is_memory_only = has(Feature::NoDirectory);
+            node.loses_files = has(Feature::NoVolume);
             node.policy = if has(Feature::Eviction) { Policy::AllKeys } else { Policy::NoEviction };
             if has(Feature::SlowDatastores) {
                 node.slowness = Slowness { micros_per_command: self.random.u64(..200), nanos_per_byte: 2 };

@@ -45,10 +45,6 @@ pub struct Modes {
     fault_after: Option<usize>,
     /// The faults since the replicas were last checked, each with its beginning.
     faults: Vec<(Moment, Fault)>,
-    /// When one of them has last killed a node with hints that it cannot save.
-    lost_hints_at: Option<Moment>,
-    /// When nodes without a directory have stopped.
-    stops_without_files: Vec<Moment>,
     /// When a node was last stopped or started, or a fault was last in force.
     disturbed_at: Moment,
     /// All nodes have had the log together, and no operator has detached them since.
@@ -112,10 +108,12 @@ impl Modes {
                 nodes.push(dynomite_ring::Node { tokens, ..node });
             }
         }
-        let (level, is_kept) = (random.pick(&[ConsistencyLevel::DcOne, ConsistencyLevel::DcQuorum]), !random.one_in(4));
+        let level = random.pick(&[ConsistencyLevel::DcOne, ConsistencyLevel::DcQuorum]);
+        // The seeds that tests name have their scenarios only with this draw.
+        random.one_in(4);
         let host = |_| Host {
             setup: Setup::Auto,
-            disk: Arc::new(Disk::new(is_kept).into()),
+            disk: Arc::default(),
             start: None,
             view: LogView::default(),
             seen: None,
@@ -132,14 +130,12 @@ impl Modes {
             shares_at: Moment(0),
             fault_after: None,
             faults: Vec::new(),
-            lost_hints_at: None,
-            stops_without_files: Vec::new(),
             disturbed_at: Moment(0),
             must_keep_log: false,
             has_plain_keys: false,
             emptied: None,
             counts: ModeCounts::default(),
-            history: vec![format!("racks {shape:?} of {per_rack}, {level:?}, state_directory: {is_kept}")],
+            history: vec![format!("racks {shape:?} of {per_rack}, {level:?}")],
         };
         let levels = Levels { read: level, write: level, hot_keys: false, heals: true };
         let (clients, faults) = Default::default();
@@ -305,11 +301,14 @@ impl World {
         self.expect_settled(Phase::Log)
     }
 
-    /// Gives one replica of a plain cluster a key that the others lack. The change to the log must spread it.
+    /// Gives a plain cluster a key that one replica lacks. The change to the log must spread it.
     fn store_stray_key(&mut self) {
         let key = Key::stored(format!("stray:{}", self.modes().keys.len()));
         let owners = self.owners(&key.name);
-        self.members[self.random.pick(&owners)].store.ask(&[b"SET", key.name.as_bytes(), b"1"], self.now);
+        let lacking = self.random.pick(&owners);
+        for owner in owners.into_iter().filter(|owner| *owner != lacking) {
+            self.members[owner].store.ask(&[b"SET", key.name.as_bytes(), b"1"], self.now);
+        }
         self.modes().keys.push(key);
     }
 
@@ -341,15 +340,6 @@ impl World {
         self.faults.push_back((at, fault.clone()));
         self.modes().faults.push((at, fault));
         self.modes().counts.faults += 1;
-    }
-
-    /// Call this before a node is killed.
-    pub(super) fn observe_crash(&mut self, number: usize) {
-        let has_hints =
-            self.members[number].node.iter().any(|node| !node.control.replication.hints.places(0).is_empty());
-        if let Some(modes) = self.modes.as_mut().filter(|modes| has_hints && !lock(&modes.hosts[number].disk).is_kept) {
-            modes.lost_hints_at = Some(self.now);
-        }
     }
 
     /// Follows the mode of each node. Call it after each event.

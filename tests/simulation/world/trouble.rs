@@ -14,7 +14,6 @@ impl World {
         self.oracle.history.faults.push((now, fault.clone()));
         match &fault {
             Fault::Crash { node, has_disk, .. } => {
-                self.observe_crash(*node);
                 self.kill(*node);
                 if !has_disk {
                     self.members[*node].hints = b"lost".to_vec();

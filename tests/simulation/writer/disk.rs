@@ -6,25 +6,20 @@ use dynomite_log::FileChange;
 use dynomite_log::record::Recovered;
 use dynomite_mode::Note;
 
+#[derive(Default)]
 pub struct Disk {
-    /// The node has `state_directory`.
-    pub is_kept: bool,
     pub notes: BTreeSet<Note>,
     /// The files of each shard. `None`: the directory does not exist.
     shards: Option<BTreeMap<u64, Vec<Vec<u8>>>>,
 }
 
 impl Disk {
-    pub fn new(is_kept: bool) -> Disk {
-        Disk { is_kept, notes: BTreeSet::new(), shards: None }
-    }
-
     pub fn has_files(&self) -> bool {
         self.shards.is_some()
     }
 
     pub fn delete(&mut self) {
-        *self = Disk::new(self.is_kept);
+        *self = Disk::default();
     }
 
     pub(super) fn open(&mut self) -> Vec<Recovered> {
@@ -33,7 +28,7 @@ impl Disk {
             files.iter().for_each(|file| _ = recovered.read(file).expect("a known format"));
             recovered
         };
-        if self.is_kept { self.shards.get_or_insert_default().values().map(read).collect() } else { Vec::new() }
+        self.shards.get_or_insert_default().values().map(read).collect()
     }
 
     pub(super) fn change(&mut self, shard: u64, change: FileChange) {

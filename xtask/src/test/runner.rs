@@ -99,6 +99,8 @@ impl Running {
         let file = File::create(&log)?;
         let mut command = children::tied(&job.command);
         command.env(SKIPS, &skips).stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
+        // Nodes of different tests may have one address, and so one default directory.
+        command.env("XDG_STATE_HOME", stem.with_extension("state"));
         let child = command.spawn().with_context(|| format!("cannot start {}", job.name))?;
         Ok(Running { name: job.name, is_alone: job.is_alone, child, start: Instant::now(), log, skips })
     }
@@ -120,6 +122,7 @@ impl Running {
             self.child.kill()?;
         }
         let status = self.child.wait()?;
+        let _ = std::fs::remove_dir_all(self.log.with_extension("state"));
         let output = read(&self.log);
         let verdict = match hangs {
             true => Verdict::Failed(format!("killed after {} s", time.as_secs())),

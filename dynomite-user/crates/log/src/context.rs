@@ -39,6 +39,8 @@ pub struct ShardOutput {
     pub segment: Option<Segment>,
     pub pieces: Vec<FilePiece>,
     pub closes_datastore: bool,
+    /// The datastore has got writes that may not count.
+    pub has_rollback: bool,
     pub to_datastore: Chain,
     pub messages: Vec<(NodeId, Envelope)>,
     pub answers: Vec<(Caller, Outcome)>,

@@ -41,6 +41,7 @@ mod writer;
 
 pub use base::chain::Chain;
 pub use base::{coverage, rules};
+pub use consensus::speculation::OpenBatches;
 pub use context::observation::{CallEnd, Observation};
 pub use context::status::{Counts, Impairment, Inflow, Obstacle, PeerLag, Status};
 pub use datastore::batch::Frames;

@@ -56,7 +56,7 @@ use crate::model::position::{NodeId, Origin, Vector};
 use crate::repair::Repair;
 use crate::repair::queue::Exit;
 use crate::state::ReplicaState;
-use crate::state::identity::{self, Rivals};
+use crate::state::identity::Rivals;
 use crate::state::phase::{Phase, Stop};
 use crate::storage::delivery::Delivery;
 use crate::storage::recall::Recall;
@@ -285,7 +285,7 @@ impl Replica {
 
     /// From now on this replica is another voter, and has another stream.
     fn renew_incarnation(&mut self, cx: &mut Context) {
-        let origin = identity::sign(Origin::random(&mut cx.random), cx);
+        let origin = Origin::random(&mut cx.random);
         self.state.election.renew(origin);
         self.state.stream.renew(origin);
         cx.out.closes_datastore |= self.session.flight().is_some_and(|flight| flight.has_writes);

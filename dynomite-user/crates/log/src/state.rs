@@ -101,15 +101,4 @@ impl ReplicaState {
         history.join(self.identity.parent());
         self.phase.is_whole().then_some(history)
     }
-
-    /// Returns a stream of an earlier process that an entry after `applied` may continue. The datastore has had those of `known`.
-    pub fn adoptable_stream(&self, applied: &Vector, known: &Vector, view: &View) -> Option<Origin> {
-        let mut used = self.identity.parent().clone();
-        used.join(self.log.logged());
-        used.join(known);
-        if let Some(marker) = &self.phase.survey().marker {
-            used.join(&marker.applied);
-        }
-        identity::adoptable(applied, &used, view)
-    }
 }

@@ -45,6 +45,7 @@ use self::output::move_all;
 use self::shard::Shard;
 use crate::base::rules::Rule;
 use crate::base::sorted_map::SortedMap;
+use crate::consensus::speculation::OpenBatches;
 use crate::context::Context;
 use crate::context::observation::Observation;
 use crate::context::status::{Impairment, Obstacle, Status};
@@ -64,6 +65,7 @@ pub use output::{FileChange, Output};
 type ShardIds = SmallVec<u64, 8>;
 
 pub struct Writer {
+    rollbacks: u64,
     /// The state of the node, with which a new shard begins.
     cx: Context,
     /// No two of them have a token in common. A shard exists while this node has a replica of it, or is concerned with it.
@@ -89,6 +91,7 @@ impl Writer {
         let (shards, partition, calls, censuses, links, datastore, ends, out) = Default::default();
         let versions = Negotiation::new(settings.version_max);
         Writer {
+            rollbacks: 0,
             memcached: settings.has_memcached().then(|| Box::new(Driver::new(seed))),
             cx: Context::new(settings, id, seed),
             shards,
@@ -333,6 +336,14 @@ impl Writer {
         }
     }
 
+    /// Call it after `advance`, before its output reaches the datastore.
+    #[inline]
+    pub fn open_batches(&self) -> OpenBatches {
+        let mut all = OpenBatches { rollbacks: self.rollbacks, ..OpenBatches::default() };
+        self.replicas().for_each(|(replica, _)| replica.add_open_batches(&mut all));
+        all
+    }
+
     /// Moves the output of a shard to that of the writer.
     fn collect(&mut self, id: u64) {
         let Some(Shard { cx: Context { out, .. }, .. }) = self.shards.get_mut(&id) else { return };
@@ -344,6 +355,7 @@ impl Writer {
             self.out.pieces.extend(out.pieces.drain(..).map(|piece| (id, piece)));
         }
         self.out.closes_datastore |= std::mem::take(&mut out.closes_datastore);
+        self.rollbacks += u64::from(std::mem::take(&mut out.has_rollback));
         self.datastore.send(Sender::Shard(id), &mut out.to_datastore, self.memcached.as_deref_mut(), &mut self.out);
         move_all(&mut out.messages, &mut self.out.messages);
         move_all(&mut out.invalidated, &mut self.out.invalidated);

@@ -62,6 +62,7 @@ pub struct Choice {
     /// The writer must run, if only to deliver its last entries.
     pub runs_writer: bool,
     pub was_empty: bool,
+    pub had_log: bool,
     /// `WriterThread::has_begun_alone`.
     pub has_begun_alone: Option<bool>,
 }
@@ -162,7 +163,8 @@ impl Chooser<'_> {
         } else if runs_writer && cluster.verifier().basis() < Some(Basis::Own) && is_examined {
             cluster.verifier().announce(Replicates::Undecided, Basis::Own);
         }
-        Choice { runs_writer, was_empty: found.content == Some(Content::Empty), has_begun_alone: found.has_begun_alone }
+        let (was_empty, had_log) = (found.content == Some(Content::Empty), found.had_log());
+        Choice { runs_writer, was_empty, had_log, has_begun_alone: found.has_begun_alone }
     }
 
     /// `has_asked`: the datastore was asked at least once.
@@ -182,6 +184,11 @@ impl Chooser<'_> {
         match (mode.objection().or(objection), one_rack) {
             (Some(why), _) if !found.has_files || cluster.shared().fence.knows_ring() => return Verdict::Plain(why),
             _ if !cluster.shared().fence.knows_ring() => return Verdict::Wait,
+            // The datastore and the members show which databases the cluster has served.
+            (_, None) if self.is_log_required() && !found.has_files && cluster.log_settings().has_default_databases => {
+                let knows = is_settled && has_asked && (found.content.is_some() || found.waited >= LINKS_TIMEOUT);
+                return if knows { Verdict::Log } else { Verdict::Wait };
+            }
             _ if self.is_log_required() => return Verdict::Log,
             (_, Some(_)) if !has_asked || !is_settled => return Verdict::Wait,
             // A new node joins the only rack.

@@ -95,7 +95,7 @@ fn served_key(settings: &Settings) -> String {
     format!("{}:served", settings.own_keys()[0])
 }
 
-/// Returns the hash that has notes for a node without a directory. They count only beside a marker.
+/// Returns the hash that has notes for a node that has lost its directory. They count only beside a marker.
 pub fn notes_key(settings: &Settings) -> String {
     settings.own_key("notes")
 }
@@ -151,12 +151,12 @@ pub fn note_served_databases(cluster: &dyn ModeEnvironment) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns true if further databases have keys that no log has written. Plain replication with several racks serves only the first
-/// database, so these keys belong to another program.
+/// Returns true if the next log must leave the further databases alone, because neither the configuration nor an earlier log
+/// gives them to the cluster. Plain replication with several racks serves only the first database.
 pub fn has_foreign_databases(cluster: &dyn ModeEnvironment) -> io::Result<bool> {
     let ((mut datastore, _), settings) = (own_database(cluster)?, cluster.log_settings());
-    let has_keys = has_further_keys(&mut datastore, &settings) && Rule::ForeignDatabases.holds();
-    Ok(has_keys && datastore.ask(&["EXISTS", &served_key(&settings)])? == "0")
+    let is_unsaid = settings.has_default_databases && Rule::ForeignDatabases.holds();
+    Ok(is_unsaid && datastore.ask(&["EXISTS", &served_key(&settings)])? == "0")
 }
 
 /// Makes the writers of this datastore serve only the first database.

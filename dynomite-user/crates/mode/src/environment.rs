@@ -14,7 +14,7 @@ use crate::node::NodeOfLog;
 pub enum Note {
     /// All members have had this log together.
     ClustersLog,
-    /// The further databases have keys of another program.
+    /// The further databases may belong to another program.
     OnlyFirstDatabase,
     /// The cluster's log has served a ring with one rack last, so no seed is missing from such a ring.
     OneRack,
@@ -51,7 +51,7 @@ pub trait ModeEnvironment: ClusterEnvironment {
     fn try_log_files(&self) -> io::Result<()>;
     fn delete_log_files(&self) -> io::Result<()>;
     fn has_note(&self, note: Note) -> bool;
-    /// Writes or deletes a note. Does nothing while the log has no directory.
+    /// Writes or deletes a note. Does nothing before the log has files.
     fn save_note(&self, note: Note, holds: bool) -> io::Result<()>;
 }
 

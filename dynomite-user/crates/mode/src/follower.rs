@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use dynomite_log::Settings;
 use dynomite_replication::MemberJobs;
-use dynomite_state::{Basis, Phase, Replicates};
+use dynomite_state::{Basis, Phase, Replicates, Rule};
 
 use crate::choice::Chooser;
 use crate::environment::{ModeEnvironment, Note, WriterThread};
+use crate::members::Members;
 use crate::node::NodeOfLog;
 use crate::plain::ToPlain;
 use crate::rejoin;
@@ -92,8 +93,10 @@ impl Follower {
         if has_own_keys != Some(false) && self.to_plain.may_return {
             writer.merge_own_keys(has_own_keys.is_some());
         }
+        let begins_log = !choice.had_log && !Members::of(cluster).serve_further_databases;
+        let spares = cluster.has_note(Note::OnlyFirstDatabase) || begins_log && !cluster.topology().has_one_copy();
         mode.set_spares_databases(
-            self.to_plain.settings.has_default_databases && cluster.has_note(Note::OnlyFirstDatabase),
+            self.to_plain.settings.has_default_databases && spares && Rule::ForeignDatabases.holds(),
         );
         // The wait for other members need not be repeated.
         let alone_time = self.to_plain.settings.alone_time.saturating_sub(chooser.alone_since(started));
@@ -106,6 +109,7 @@ impl Follower {
         let (is_switch, has_only_copy) = (switch::enters_with_data(cluster), switch::has_only_copy(cluster));
         let choose = || cluster.shared().mode.choose_log(cluster.now());
         let databases = cluster.shared().mode.served(self.to_plain.settings.databases);
+        cluster.verifier().set_has_one_database(databases.count == 1);
         // A node may still give up a new log until that has a leader, so no member may count on it before.
         let is_new = cluster.shared().mode.phase() == Phase::Entering;
         let basis = if is_new { Basis::Guess } else { cluster.verifier().basis().unwrap_or(Basis::Guess) };

@@ -30,6 +30,8 @@ pub struct Members {
     examined_logs: usize,
     /// A member has the log of the whole cluster.
     has_clusters_log: bool,
+    /// A member has a log that serves further databases, or is about to open one.
+    pub serve_further_databases: bool,
 }
 
 impl Members {
@@ -38,7 +40,10 @@ impl Members {
         let mut members = Members { count: topology.nodes().count(), ..Members::default() };
         for (_, node) in topology.nodes().skip(1).filter(|(_, node)| cluster.peer(node).has_links) {
             let address = address_of(node);
-            match verifier.mode_at(&address) {
+            let mode = verifier.mode_at(&address);
+            members.serve_further_databases |= matches!(mode, Some((Replicates::Log, _) | (_, Some(Basis::Cluster))))
+                && !verifier.has_one_database_at(&address);
+            match mode {
                 None | Some((Replicates::Plain, _)) => members.plain.push(address),
                 Some((Replicates::PlainForNow, _)) => {
                     members.plain.push(address);

@@ -165,6 +165,7 @@ impl NodeOfLog {
     pub fn show(&mut self, status: Status) {
         if status.has_only_first_database {
             self.cluster.shared().mode.set_spares_databases(true);
+            self.cluster.verifier().set_has_one_database(true);
         }
         // The datastore has expired keys too early, and no entry says which.
         let now = self.cluster.wall_millis();

@@ -2,7 +2,7 @@
 //! `replication::log_switch` has the steps between the nodes.
 //!
 //! 1. All nodes must have been up and NORMAL for two seconds, or longer after a change that has failed.
-//! 2. The nodes of the first rack compare the replicas, and repair the keys in which most agree.
+//! 2. The nodes of the first rack compare the replicas, and repair the keys in which most agree or which most lack.
 //! 3. The cluster waits briefly for a moment without hints, and otherwise takes a limited number into the log.
 //! 4. The first node pauses all writes, and checks with `DYNO_LOG` that every member is ready and has the same ring.
 //! 5. Each member writes the first marker, starts its writer, and holds its clients until the log has a leader.
@@ -63,6 +63,8 @@ pub struct Switch<'a> {
     suits_since: Option<(u64, Moment)>,
     /// The comparison that was asked for since then.
     comparison: Option<u64>,
+    /// When it was last seen to be under way. Its hints need time, too, because the log would not delete their keys.
+    compared_at: Moment,
     refusal: Option<(Option<String>, Moment)>,
     trial: Trial,
     /// At the node that drives: why the last attempt has failed, when the next one is due, and the time between them.
@@ -92,6 +94,7 @@ impl<'a> Switch<'a> {
             began_at: None,
             suits_since: None,
             comparison: None,
+            compared_at: Moment(0),
             refusal: None,
             trial: Trial::default(),
             failure: None,
@@ -156,9 +159,12 @@ impl<'a> Switch<'a> {
             self.forget_comparison();
         }
         let (_, since) = *self.suits_since.get_or_insert((ring, cluster.now()));
+        if cluster.shared().mode.awaited_comparison().is_some() {
+            self.compared_at = cluster.now();
+        }
         let tolerance = match cluster.gets_first_replicas(topology) {
             true => Tolerance::Any,
-            false if cluster.elapsed(since) >= self.calm + HINTS_PATIENCE => Tolerance::Few,
+            false if cluster.elapsed(self.compared_at.max(since + self.calm)) >= HINTS_PATIENCE => Tolerance::Few,
             false => Tolerance::None,
         };
         cluster.shared().mode.set_tolerance(tolerance);

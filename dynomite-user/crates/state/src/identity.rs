@@ -2,7 +2,7 @@
 //! Owns: what this node says of itself, and what it has learned from handshakes. Pure.
 //! In reading order: `hello` is the message, `verdict` decides, `cluster_id` identifies a cluster without a name, and
 //! `refusals` decides whether the cluster refuses this node. `removals` has the members that an operator has removed,
-//! and `holders` recognizes those that were replaced.
+//! and `holders` recognizes those that were replaced. `passwords` keeps out callers that have no secret.
 //!
 //! 1. The caller marks its first message with `VERSION_HELLO`. C nodes ignore the mark, and the link
 //!    to them is used unverified.
@@ -16,6 +16,7 @@ pub(crate) mod cluster_id;
 pub(crate) mod hello;
 mod holders;
 mod modes;
+mod passwords;
 mod refusals;
 mod removals;
 #[cfg(test)]
@@ -34,6 +35,7 @@ use self::cluster_id::{ClusterId, address_mark, place_mark};
 use self::hello::{Basis, Expectation, Hello, NodePlace, NodeProfile, PlaceCheck, Replicates};
 pub use self::holders::Holders;
 use self::holders::Tenure;
+pub use self::passwords::Owed;
 pub use self::refusals::{LinkDirection, LinkRefusal, Voter};
 use self::refusals::{Refusals, process_of};
 pub use self::removals::Removals;
@@ -78,6 +80,9 @@ struct VerifierState {
     resolutions: usize,
     /// A node of another rack has shown the log of the whole cluster.
     has_met_log: bool,
+    /// The digests of the passwords in use.
+    proofs: Vec<String>,
+    has_one_database: bool,
     /// By address: the members with which the last handshake for requests has succeeded.
     verified: BTreeMap<String, VerifiedPeer>,
 }
@@ -87,6 +92,7 @@ struct VerifiedPeer {
     replicates: Replicates,
     basis: Option<Basis>,
     is_resolving: bool,
+    has_one_database: bool,
     own_place: NodePlace,
     expects: Expectation,
 }
@@ -132,6 +138,7 @@ impl Handshake {
                 replicates: theirs.replicates.clone(),
                 basis: theirs.basis,
                 is_resolving: theirs.is_resolving,
+                has_one_database: theirs.has_one_database,
                 own_place: own.place.clone(),
                 expects: Expectation { check: PlaceCheck::Rack, ..expects.clone() },
             };
@@ -143,6 +150,7 @@ impl Handshake {
             }
         }
         own.expects = Some(expects);
+        own.proofs = if verdict.is_ok() { verifier.state().proofs.clone() } else { Vec::new() };
         (own.encode(), verdict)
     }
 
@@ -204,10 +212,19 @@ impl Verifier {
     }
 
     /// The callee's half of a handshake. `own`: the message that it has sent. Returns the caller's advertised address.
-    pub fn on_call(&self, own: &Hello, payload: &[u8], topology: &Topology, now: Moment) -> Result<String, Mismatch> {
+    pub fn on_call(
+        &self,
+        own: &Hello,
+        (payload, owed): (&[u8], Owed),
+        topology: &Topology,
+        now: Moment,
+    ) -> Result<String, Mismatch> {
         let theirs = Hello::parse(payload).ok_or_else(|| Mismatch::invalid("a caller"))?;
         let expects = theirs.expects.as_ref().ok_or_else(|| Mismatch::invalid("a caller"))?;
         let verdict = judge(&theirs, expects, own);
+        if verdict.is_ok() && !self.has_shown(owed, &theirs, topology) {
+            return Err(Mismatch::without_password(&theirs.profile.address));
+        }
         self.record(LinkDirection::Incoming, (&theirs, expects, own), &verdict, now);
         if verdict.is_ok() {
             self.merge_holders(&theirs, &theirs.profile.address, topology);
@@ -241,7 +258,7 @@ impl Verifier {
         let state = self.state();
         state.verified.get(address).map_or_else(Vec::new, |peer| {
             let hello = state.hello(peer.own_place.clone(), BTreeMap::new());
-            Hello { expects: Some(peer.expects.clone()), ..hello }.encode()
+            Hello { expects: Some(peer.expects.clone()), proofs: state.proofs.clone(), ..hello }.encode()
         })
     }
 
@@ -351,7 +368,9 @@ impl VerifierState {
             removals: self.removals.clone(),
             holders: (self.tenure != Tenure::New).then(|| self.holders.clone()),
             is_resolving: self.resolutions > 0,
+            has_one_database: self.has_one_database,
             expects: None,
+            proofs: Vec::new(),
         }
     }
 }

@@ -28,6 +28,7 @@ pub mod lone_writes;
 mod members;
 mod memory_use;
 mod mode;
+mod open_writes;
 mod peer_filter;
 pub mod peer_status;
 mod peer_switches;
@@ -66,7 +67,9 @@ pub use hints::{Backlog, HintCounts, HintLimits, Hints, Missed, MissedAt, Unknow
 pub use hot_cache::{HotCache, HotCacheSettings, SharedHotCache, Text, Versions, WriteTracker};
 pub use identity::cluster_id::ClusterId;
 pub use identity::hello::{Basis, Hello, NodePlace, NodeProfile, Replicates};
-pub use identity::{Handshake, Holders, LinkDirection, LinkPurpose, Mismatch, MismatchKind, Removals, Verifier, Voter};
+pub use identity::{
+    Handshake, Holders, LinkDirection, LinkPurpose, Mismatch, MismatchKind, Owed, Removals, Verifier, Voter,
+};
 pub use inbox::{GossipInbox, GossipKind, ReceivedGossip};
 pub use jobs::{Job, JobKind, JobPhase, JobProgress};
 pub use lack::MissingData;
@@ -75,6 +78,7 @@ pub use lifecycle::Lifecycle;
 pub use members::MemberState;
 pub use memory_use::{HeldVote, MemoryUse, QueuePlace, REPLY_REFUSED, Total, UNIT_BYTES};
 pub use mode::{Mode, Phase, Tolerance};
+pub use open_writes::{OpenWrites, WritesSeen};
 pub use peer_status::{PeerDirectory, PeerStatus, PeerView};
 pub use peer_switches::PeerVerb;
 pub use predecessors::Predecessors;
@@ -102,6 +106,7 @@ pub struct Control {
     pub fence: Arc<fence::Fence>,
     pub datastore: Arc<DatastoreHealth>,
     pub replication: Arc<ReplicationState>,
+    pub open_writes: OpenWrites,
     pub console: console::ConsoleSlot,
     pub sentinels: Mutex<sentinels::Sentinels>,
 }
@@ -113,19 +118,17 @@ impl Control {
         let clients = Arc::new(Clients::new(changes.clone()));
         let fence = Arc::new(fence::Fence::new(changes.clone()));
         let datastore = Arc::new(DatastoreHealth::new(changes.clone()));
+        let replication =
+            Arc::new(ReplicationState::new(changes.clone(), node.clone(), fence.clone(), datastore.clone()));
         Control {
-            switches: Switches::new(changes.clone(), read, write),
+            switches: Switches::new(changes.clone(), replication.clone(), read, write),
             accounts: Accounts::new(changes.clone(), clients.clone()),
             caching: Arc::new(caching::Caching::new(changes.clone())),
             members: MemberState::default(),
             memory: Arc::default(),
             requests: RequestTables::default(),
-            replication: Arc::new(ReplicationState::new(
-                changes.clone(),
-                node.clone(),
-                fence.clone(),
-                datastore.clone(),
-            )),
+            open_writes: OpenWrites::default(),
+            replication,
             console: console::ConsoleSlot::default(),
             sentinels: Mutex::default(),
             changes,

@@ -43,7 +43,7 @@ pub struct Mode {
     idle_workers: AtomicUsize,
     /// The id of the pause of writes during which the cluster may change to the log.
     switch_pause: AtomicU64,
-    /// The further databases have keys of another program, so only the first one is served.
+    /// The further databases may belong to another program, so only the first one is served.
     spares_databases: AtomicBool,
     /// The log is the cluster's, so no objection counts.
     keeps_log: AtomicBool,
@@ -205,10 +205,7 @@ impl Mode {
 
     pub fn set_spares_databases(&self, spares: bool) {
         if !self.spares_databases.swap(spares, Ordering::Relaxed) && spares {
-            tracing::warn!(
-                "the databases 1 to 14 had keys before the log, so this node leaves them alone and serves only database 0: \
-                 set `databases: 1` if they belong to another program, or `databases: 15` to replicate them"
-            );
+            tracing::info!("the log serves only database 0; `databases: 15` at all nodes would add the others");
         }
     }
 

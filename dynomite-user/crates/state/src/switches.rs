@@ -1,22 +1,26 @@
 //! The settings that an operator can change at run time. Workers read them relaxed, because the very next request need not
 //! see a change.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, Mutex};
 
 use dynomite_base::lock;
-use dynomite_ring::ConsistencyLevel;
+use dynomite_ring::{ConsistencyLevel, Topology};
 
 use crate::peer_switches::PeerSwitches;
-use crate::settings::Setting;
-use crate::{Change, Changes, PeerVerb};
+use crate::settings::{Setting, SettingOrigin};
+use crate::{Change, Changes, PeerVerb, Phase, ReplicationState};
 
 pub(crate) const TIMEOUT_FACTOR_MAX: u8 = 10;
+const UNSET: u8 = u8::MAX;
 
 pub struct Switches {
     changes: Changes,
     read_consistency: AtomicU8,
+    /// `UNSET` unless the configuration or an operator has chosen a level.
     write_consistency: AtomicU8,
+    has_three_racks: AtomicBool,
+    replication: Arc<ReplicationState>,
     timeout_factor: AtomicU8,
     leads: AtomicBool,
     peer_switches: Mutex<PeerSwitches>,
@@ -24,11 +28,18 @@ pub struct Switches {
 }
 
 impl Switches {
-    pub(crate) fn new(changes: Changes, read: ConsistencyLevel, write: ConsistencyLevel) -> Switches {
+    pub(crate) fn new(
+        changes: Changes,
+        replication: Arc<ReplicationState>,
+        read: ConsistencyLevel,
+        write: ConsistencyLevel,
+    ) -> Switches {
         Switches {
             changes,
             read_consistency: AtomicU8::new(read as u8),
             write_consistency: AtomicU8::new(write as u8),
+            has_three_racks: AtomicBool::new(false),
+            replication,
             timeout_factor: AtomicU8::new(1),
             leads: AtomicBool::new(true),
             peer_switches: Mutex::default(),
@@ -38,11 +49,31 @@ impl Switches {
 
     /// The level for new connections.
     pub fn read_consistency(&self) -> ConsistencyLevel {
-        level(&self.read_consistency)
+        level(&self.read_consistency).unwrap_or_default()
     }
 
     pub fn write_consistency(&self) -> ConsistencyLevel {
+        self.chosen_write_consistency().unwrap_or_else(|| self.default_write_consistency())
+    }
+
+    pub fn chosen_write_consistency(&self) -> Option<ConsistencyLevel> {
         level(&self.write_consistency)
+    }
+
+    /// With the log and three racks, a quorum makes each write exact, and survives the loss of a rack. Writes wait while the
+    /// mode changes, so the level is right from the first one that enters the log.
+    #[inline]
+    pub fn default_write_consistency(&self) -> ConsistencyLevel {
+        match self.has_three_racks.load(Ordering::Relaxed) && self.replication.mode.phase() != Phase::Plain {
+            true => ConsistencyLevel::DcQuorum,
+            false => ConsistencyLevel::DcOne,
+        }
+    }
+
+    /// Call it before the workers use this ring.
+    pub fn follow_ring(&self, topology: &Topology) {
+        let racks = topology.datacenters().first().map_or(0, |own| own.racks.len());
+        self.has_three_racks.store(racks >= 3, Ordering::Relaxed);
     }
 
     pub fn set_read_consistency(&self, level: ConsistencyLevel) {
@@ -51,7 +82,11 @@ impl Switches {
     }
 
     pub fn set_write_consistency(&self, level: ConsistencyLevel) {
-        self.write_consistency.store(level as u8, Ordering::Relaxed);
+        self.choose_write_consistency(Some(level));
+    }
+
+    pub fn choose_write_consistency(&self, level: Option<ConsistencyLevel>) {
+        self.write_consistency.store(level.map_or(UNSET, |level| level as u8), Ordering::Relaxed);
         self.changes.notify(&Change::Levels);
     }
 
@@ -89,14 +124,17 @@ impl Switches {
     pub fn settings(&self) -> Vec<Setting> {
         let mut settings = lock(&self.settings).clone();
         let switches = [
-            ("read_consistency", self.read_consistency().name()),
-            ("write_consistency", self.write_consistency().name()),
+            ("read_consistency", self.read_consistency().name(), true),
+            ("write_consistency", self.write_consistency().name(), self.chosen_write_consistency().is_some()),
         ];
-        for (name, value) in switches {
+        for (name, value, is_chosen) in switches {
             if let Some(setting) = settings.iter_mut().find(|setting| setting.name == name)
                 && !setting.shown().eq_ignore_ascii_case(value)
             {
                 setting.change(&value.to_ascii_lowercase());
+                if !is_chosen {
+                    setting.origin = SettingOrigin::Default;
+                }
             }
         }
         settings
@@ -107,9 +145,9 @@ impl Switches {
     }
 }
 
-fn level(cell: &AtomicU8) -> ConsistencyLevel {
+fn level(cell: &AtomicU8) -> Option<ConsistencyLevel> {
     let number = cell.load(Ordering::Relaxed);
-    ConsistencyLevel::ALL.into_iter().find(|level| *level as u8 == number).unwrap_or_default()
+    ConsistencyLevel::ALL.into_iter().find(|level| *level as u8 == number)
 }
 
 #[cfg(test)]
@@ -117,7 +155,8 @@ mod tests {
     use super::*;
 
     fn switches() -> Switches {
-        Switches::new(Changes::default(), ConsistencyLevel::DcOne, ConsistencyLevel::DcQuorum)
+        crate::Control::new(ConsistencyLevel::DcOne, ConsistencyLevel::DcQuorum, dynomite_ring::NodeState::Normal)
+            .switches
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! TLS at the stats port. Operators may show a certificate, which then permits them to change the node.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::pki_types::UnixTime;
@@ -78,6 +79,18 @@ pub fn client(files: &Files) -> Result<Arc<ClientConfig>, String> {
         false => builder.with_no_client_auth(),
     };
     Ok(Arc::new(config))
+}
+
+/// Returns the same for nodes that show the certificates of their peer ports, which this CA has signed.
+pub fn client_of_members(ca: Option<PathBuf>) -> Result<Arc<ClientConfig>, String> {
+    let roots = Files { ca, ..Files::default() }.load()?.roots.ok_or(INCOMPLETE)?;
+    let algorithms = provider().signature_verification_algorithms;
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(|error| unusable(&error))?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(OneMember { roots, algorithms, member: None, trusted: None }));
+    Ok(Arc::new(builder.with_no_client_auth()))
 }
 
 #[cfg(test)]

@@ -42,6 +42,8 @@ impl Migration {
 /// Keys and certificates for new connections, from one reading of the files.
 struct Ready {
     server: Arc<ServerConfig>,
+    /// The same certificate for the stats port, whose callers show none.
+    for_operators: Arc<ServerConfig>,
     client: ClientConfig,
     roots: Arc<RootCertStore>,
     chain: Vec<CertificateDer<'static>>,
@@ -126,6 +128,10 @@ impl PeerTls {
     pub fn server(&self) -> Arc<ServerConfig> {
         self.ready.get().server.clone()
     }
+
+    pub fn server_for_operators(&self) -> Arc<ServerConfig> {
+        self.ready.get().for_operators.clone()
+    }
 }
 
 impl Reload for PeerTls {
@@ -201,6 +207,12 @@ fn ready(loaded: LoadedFiles, members: Option<Arc<CertifiedMembers>>) -> Result<
     // A resumed session would skip the check of the certificate. Links are few and last long.
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
+    let for_operators = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .map_err(text)?
+        .with_no_client_auth()
+        .with_single_cert(identity.chain.clone(), identity.key())
+        .map_err(text)?;
     let mut client = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(text)?
@@ -211,7 +223,16 @@ fn ready(loaded: LoadedFiles, members: Option<Arc<CertifiedMembers>>) -> Result<
     client.resumption = Resumption::disabled();
     let (authorities, chain) = (loaded.authorities, identity.chain);
     let issuer = authorities.iter().find(|authority| has_signed(authority, &chain)).cloned();
-    Ok(Ready { server: Arc::new(server), client, roots, chain, authorities, issuer, verifier })
+    Ok(Ready {
+        server: Arc::new(server),
+        for_operators: Arc::new(for_operators),
+        client,
+        roots,
+        chain,
+        authorities,
+        issuer,
+        verifier,
+    })
 }
 
 fn has_signed(authority: &CertificateDer<'static>, chain: &[CertificateDer<'static>]) -> bool {

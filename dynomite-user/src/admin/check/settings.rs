@@ -9,6 +9,11 @@ use crate::admin::status::{MemberRow, NodeReport};
 pub(super) fn judge(members: &[MemberRow], reports: &Reports<'_>, found: &mut Findings) {
     let levels = |report: &NodeReport| report.levels.as_ref().map(|of| format!("read {}, write {}", of.read, of.write));
     let names = |report: &NodeReport| Some(report.server.sentinel_names.clone()).filter(|names| !names.is_empty());
+    let databases = |report: &NodeReport| {
+        let count = report.datastore.as_ref()?.databases.len();
+        (count > 0).then(|| format!("0 to {}", count - 1))
+    };
+    differences(reports, "databases", databases, found);
     let datacenters: BTreeSet<&str> = members.iter().map(|member| member.datacenter.as_str()).collect();
     for datacenter in datacenters {
         let near: Vec<_> = reports.iter().filter(|(member, _)| member.datacenter == datacenter).copied().collect();
@@ -116,7 +121,6 @@ fn each(reports: &Reports<'_>, finding: impl Fn(&NodeReport) -> Option<String>, 
 
 fn missing_options(report: &NodeReport) -> Option<String> {
     let risk = |option: &String| match option.as_str() {
-        "state_directory" => "a restart loses the log without state_directory".to_owned(),
         "cluster_name" => "a node can join the wrong cluster without cluster_name".to_owned(),
         other => format!("{other} is not set"),
     };
@@ -135,8 +139,11 @@ fn differences(reports: &Reports<'_>, what: &str, value: impl Fn(&NodeReport) ->
     }
     let Some((usual, its)) = groups.iter().max_by_key(|(_, addresses)| addresses.len()) else { return };
     for (value, addresses) in groups.iter().filter(|(value, _)| *value != usual) {
-        let more =
-            if addresses.len() > 1 { format!(", as at {} more nodes", addresses.len() - 1) } else { String::new() };
+        let more = match addresses.len() - 1 {
+            0 => String::new(),
+            1 => ", as at one more node".to_owned(),
+            more => format!(", as at {more} more nodes"),
+        };
         let finding = format!("its {what} are {value}{more}, unlike those of {} ({usual})", its[0]);
         found.warning(&addresses[0], finding, "give all nodes of the datacenter the same ones");
         found.about(addresses);

@@ -241,7 +241,7 @@ pub static ROUTES: &[HttpRoute] = &[
     change(
         "/v1/introduce",
         &[required("node", "HOST:PORT:RACK:DATACENTER:TOKENS")],
-        "let a new node connect and join, as an entry in the seeds would; a node with a state_directory does this itself",
+        "let a new node connect and join, as an entry in the seeds would; a new node does this itself",
         v1::introduce,
     ),
     change(

@@ -63,10 +63,9 @@ pub fn relocate(admin: &Admin, request: &HttpRequest) -> Handled {
 }
 
 fn moved(admin: &Admin) -> Handled {
-    let next = match admin.control.members.verifier.profile().has_directory {
-        true if admin.control.replication.mode.has_log() => "run `dynomite admin check --wait`",
-        true => "run `dynomite admin check --wait`, and then `cleanup` on each node of this rack",
-        false => "this node has no state_directory, so write its new tokens into its `tokens` and into every dyn_seeds",
+    let next = match admin.control.replication.mode.has_log() {
+        true => "run `dynomite admin check --wait`",
+        false => "run `dynomite admin check --wait`, and then `cleanup` on each node of this rack",
     };
     done(json!({ "started": true, "next": next }))
 }

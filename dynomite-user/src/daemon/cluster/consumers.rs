@@ -21,6 +21,7 @@ impl Consumers for Cluster {
     }
 
     async fn change_workers(&self, topology: &Arc<Topology>) -> bool {
+        self.control.switches.follow_ring(topology);
         let (unconfirmed, mut confirmed) = mpsc::channel(1);
         for worker in &self.workers {
             worker.send(ControlMessage::Topology(topology.clone(), unconfirmed.clone()));

@@ -87,7 +87,9 @@ impl Sections for Cluster {
             let code = match mismatch.kind {
                 MismatchKind::Removed => LinkCode::Removed,
                 MismatchKind::Replaced => LinkCode::Replaced,
-                MismatchKind::Cluster | MismatchKind::Option | MismatchKind::Place => LinkCode::Other,
+                MismatchKind::Cluster | MismatchKind::Option | MismatchKind::Place | MismatchKind::Password => {
+                    LinkCode::Other
+                }
             };
             section.text("refusal_code", "the code of the mismatch", codes::name(code));
             section.labelled("peer", shown(address));

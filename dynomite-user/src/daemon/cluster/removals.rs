@@ -125,7 +125,7 @@ async fn readmit_if_new(cluster: Arc<Cluster>, had_log_files: bool) {
         }
         let lift =
             |cluster: &Cluster| Some(cluster.lift_removal()).filter(|one| !matches!(one, Err(Obstacle::DatastoreAway)));
-        match if cluster.is_new_installation() { repeat(&cluster, lift).await } else { None } {
+        match if cluster.was_member { None } else { repeat(&cluster, lift).await } {
             Some(Ok(()) | Err(Obstacle::NotRemoved)) => continue,
             Some(Err(why)) => tracing::error!("{REMOVED}, so it serves no keys: {why}"),
             None => tracing::error!("{REMOVED}, so it serves no keys; {HOW_TO_ADD}"),
@@ -149,15 +149,6 @@ async fn repeat<T: Send + 'static>(cluster: &Arc<Cluster>, step: fn(&Cluster) ->
 }
 
 impl Cluster {
-    /// Returns false if this node may be the removed one after a restart. Without files only its address can tell.
-    fn is_new_installation(&self) -> bool {
-        let verifier = &self.control.members.verifier;
-        match verifier.profile().has_directory {
-            true => !self.was_member,
-            false => !verifier.has_removed_address(self.topology().own()),
-        }
-    }
-
     /// Makes this node a new member at its place. Blocks.
     pub(super) fn lift_removal(&self) -> Result<(), Obstacle> {
         let (fence, verifier) = (&self.control.fence, &self.control.members.verifier);

@@ -37,10 +37,13 @@ impl<T: FromStr + PartialEq + Display> OptionOverride<T> {
 pub fn text(config: &Config, switches: &Switches, log: &Log, is_kernel_off: bool) -> String {
     let mut lines = vec![
         format!("read {} {}", config.read_consistency, switches.read_consistency()),
-        format!("write {} {}", config.write_consistency, switches.write_consistency()),
         format!("timeout-factor {}", switches.timeout_factor()),
         format!("log-level {}", log.level()),
     ];
+    lines.extend(switches.chosen_write_consistency().map(|now| match config.write_consistency {
+        Some(configured) => format!("write {configured} {now}"),
+        None => format!("write-if-unset {now}"),
+    }));
     if is_kernel_off {
         lines.push("kernel off".to_owned());
     }
@@ -63,8 +66,11 @@ pub fn restore(text: &str, config: &Config, switches: &Switches, log: &Log, kern
                 .and_then(|kept| kept.under(config.read_consistency))
                 .map(|level| switches.set_read_consistency(level)),
             "write" => OptionOverride::<ConsistencyLevel>::parse(value)
-                .and_then(|kept| kept.under(config.write_consistency))
+                .and_then(|kept| kept.under(config.write_consistency.unwrap_or_default()))
                 .map(|level| switches.set_write_consistency(level)),
+            "write-if-unset" if config.write_consistency.is_none() => {
+                value.parse().ok().map(|level| switches.set_write_consistency(level))
+            }
             "timeout-factor" => value
                 .parse()
                 .ok()
@@ -127,7 +133,7 @@ mod tests {
     }
 
     fn control(config: &Config) -> Control {
-        let (read, write) = (config.read_consistency, config.write_consistency);
+        let (read, write) = (config.read_consistency, config.write_consistency.unwrap_or_default());
         Control::new(read, write, NodeState::Normal)
     }
 

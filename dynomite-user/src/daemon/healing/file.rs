@@ -50,25 +50,18 @@ impl HintFile {
         Ok(())
     }
 
-    pub fn is_kept(&self) -> bool {
-        lock(&self.saver).is_some()
-    }
-
     pub fn take_saver(&self) -> Option<JoinHandle<()>> {
         lock(&self.saver).take()
     }
 }
 
-/// Loads what was saved, and saves what is added from now on. Without a directory hints are only in memory. A file that is damaged, or
+/// Loads what was saved, and saves what is added from now on. A file that is damaged, or
 /// could not be written before the node was killed, has lost hints: `Hints::is_damaged`.
 /// Returns the thread that saves them, which ends with this process or when another one replaces it.
 fn keep(config: &Config, shared: &Arc<ReplicationState>, stats: Arc<Stats>) -> io::Result<Option<JoinHandle<()>>> {
     let hints = &shared.hints;
     hints.set_limits(HintLimits { bytes_max: config.hints_bytes_max, age_max: config.hints_age_max });
-    let Some(path) = state_file::path(config, "hints") else {
-        hints.keep_in_memory();
-        return Ok(None);
-    };
+    let path = state_file::path(config, "hints");
     match fs::read(&path) {
         Ok(saved) => {
             if !hints.load(&saved) {
@@ -92,10 +85,6 @@ fn keep(config: &Config, shared: &Arc<ReplicationState>, stats: Arc<Stats>) -> i
             tracing::info!("{path} is created. If it replaces an earlier file, replicas may differ{advice}");
         }
         Err(error) => tracing::warn!("{}: {error}: it is not known which writes replicas have missed", path.display()),
-    }
-    if let Some(directory) = path.parent() {
-        // Errors show when the file is created.
-        let _ = crate::private_files::create_directory(directory);
     }
     let mut file = Saved::rewrite_file(&path, hints);
     let shared = shared.clone();

@@ -155,7 +155,8 @@ mod tests {
     fn routing_of(text: &str) -> Result<KernelRouting, String> {
         let config = crate::config::check(text).expect("valid").config;
         let topology = members::topology(&config).expect("a topology");
-        let control = Control::new(config.read_consistency, config.write_consistency, NodeState::Normal);
+        let control =
+            Control::new(config.read_consistency, config.write_consistency.unwrap_or_default(), NodeState::Normal);
         routing(&config, &control, &topology)
     }
 
@@ -191,7 +192,8 @@ mod tests {
     #[test]
     fn the_workers_get_the_deletions_of_a_node_that_has_begun_alone() {
         let config = crate::config::check(ALONE).unwrap().config;
-        let control = Control::new(config.read_consistency, config.write_consistency, NodeState::Normal);
+        let control =
+            Control::new(config.read_consistency, config.write_consistency.unwrap_or_default(), NodeState::Normal);
         control.replication.lone_writes.set_recording(true);
         let routing = routing(&config, &control, &members::topology(&config).unwrap()).unwrap();
         assert_eq!(["set", "del", "hdel"].map(|name| knows(&routing, name).is_some()), [true, false, false]);

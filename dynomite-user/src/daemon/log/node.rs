@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dynomite_base::{Address, ConfiguredAddress, Stat, lock};
 use dynomite_log::call::{Caller, Outcome};
-use dynomite_log::{Frames, Limits, NodeFacts, NodeId, Observation, Remainder, Ring, Status};
+use dynomite_log::{Frames, Limits, NodeFacts, NodeId, Observation, OpenBatches, Remainder, Ring, Status};
 use dynomite_mode::NodeOfLog;
 use dynomite_protocol::Key;
 use dynomite_proxy::connection::peers::member;
@@ -199,6 +199,12 @@ impl Surroundings for ConnectedNode {
 
     fn set_readable(&mut self, is_readable: bool) {
         self.node.set_readable(is_readable);
+    }
+
+    fn show_open_batches(&self, open: OpenBatches, has_rollback: bool) {
+        if self.cluster.control.open_writes.set(open.range, open.answered, has_rollback) {
+            self.cluster.workers.iter().for_each(|worker| worker.send(ControlMessage::Settled { has_rollback }));
+        }
     }
 
     fn show(&mut self, status: Status) {

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
+use dynomite_protocol::Database;
 use dynomite_stored::options::{OldOption, current_name};
 use serde::{Deserialize, Serialize};
 
@@ -311,13 +312,16 @@ impl Plan {
 
     /// Gives a new cluster the options that must not change an existing one. Later nodes get the options of the first ones.
     pub fn choose_defaults(&mut self, datastore: Option<Datastore>) {
-        // `--set data_store=1` also suits a memcached that is too old for the log.
-        let supports_log = datastore == Some(Datastore::Memcached) || !self.has_memcached();
-        if self.racks().len() > 1 && supports_log {
+        // `--set data_store=1` also suits a memcached that is too old for the log. In one rack of Redis, the log checks the keys
+        // of scripts, and lets the rack grow.
+        if !self.has_memcached() || self.racks().len() > 1 && datastore == Some(Datastore::Memcached) {
             self.options.entry("replication".to_owned()).or_insert_with(|| "log".to_owned());
         }
         if !self.has_memcached() {
             self.options.entry("strict_script_keys".to_owned()).or_insert_with(|| "true".to_owned());
+        }
+        if !self.has_memcached() && !self.options.contains_key("database") {
+            self.options.entry("databases".to_owned()).or_insert_with(|| Database::COUNT_MAX.to_string());
         }
         if !self.has_memcached() && !self.options.get("listen").is_some_and(|listen| listen.starts_with('/')) {
             self.options.entry("sentinel_listen".to_owned()).or_insert_with(|| "{host}:26379".to_owned());

@@ -41,7 +41,7 @@ pub fn prepare(release: &Release, file: &Path, data: &Path) -> anyhow::Result<()
     if let Some(note) = departure::saved_note(&config) {
         say!("The former node of this pod has left the cluster, so its keys and its state are deleted.");
         // The note goes last, so that the next attempt finishes an interrupted one.
-        for directory in [data, &state_file::directory(&config).context("state_directory is not set")?] {
+        for directory in [data, &crate::daemon::state_directory::of(&config)] {
             empty(directory, &note).with_context(|| format!("{} cannot be emptied", directory.display()))?;
         }
         state_file::remove(&note)?;

@@ -69,6 +69,9 @@ hash_tag: "{}"
 read_consistency: {{ ternary "dc_quorum" "dc_one" (eq .Values.workload "store") }}
 write_consistency: dc_quorum
 strict_script_keys: true
+{{- if not (hasKey .Values.options "database") }}
+databases: 15
+{{- end }}
 {{- if (.Values.clientTls).existingSecret }}
 client_tls: {certificate: /etc/dynomite/client-tls/tls.crt, key: /etc/dynomite/client-tls/tls.key}
 {{- end }}

@@ -111,6 +111,7 @@ fn the_items_are_deleted_if_only_an_outdated_replica_has_any() {
     fill(&mut cluster.client(0), 100, "new");
     (0..2).for_each(|at| cluster.members[at].node.kill());
     (0..2).for_each(|at| restart_datastore(&mut cluster, at, &[]));
+    cluster.members.iter().for_each(|member| member.node.lose_state());
     cluster.members.iter_mut().rev().for_each(|member| member.node.launch());
     cluster.until_connected();
     cluster.until_led();

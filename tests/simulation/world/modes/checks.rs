@@ -143,8 +143,6 @@ impl World {
         let modes = self.modes();
         (modes.unchecked, modes.is_loading) = (keys.end, true);
         modes.faults.clear();
-        modes.lost_hints_at = None;
-        modes.stops_without_files.clear();
         self.check_other_program()
     }
 
@@ -191,21 +189,8 @@ impl World {
         })
     }
 
-    /// A write for a replica that is down stays in transit until its hint is delivered.
     fn has_met_crash(&self, key: &Key) -> bool {
-        let lost_hints_at = self.modes.as_ref().and_then(|modes| modes.lost_hints_at);
         self.has_met(key, |fault| matches!(fault, Fault::Crash { .. }))
-            || self.was_cut_off_at_stop(key)
-            || key.written.zip(lost_hints_at).is_some_and(|((_, first, _), at)| first < at)
-    }
-
-    /// Returns true if a cut may have kept a write in the memory of a node that has stopped during that cut.
-    fn was_cut_off_at_stop(&self, key: &Key) -> bool {
-        let (Some(modes), Some((_, first, last))) = (&self.modes, key.written) else { return false };
-        modes.faults.iter().any(|(at, fault)| {
-            matches!(fault, Fault::Cut { until, .. } if *at < last + IN_TRANSIT
-                && modes.stops_without_files.iter().any(|stop| (first.max(*at)..*until).contains(stop)))
-        })
     }
 
     /// Returns true in the cases of docs/plain.md and docs/log.md.

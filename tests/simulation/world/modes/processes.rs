@@ -8,7 +8,6 @@ use dynomite_log::Version;
 use dynomite_mode::{Configured, Follower, LogView, Note, Start};
 use dynomite_protocol::Database;
 use dynomite_replication::healing::absence::others_serve;
-use dynomite_replication::healing::missed::pass_on;
 use dynomite_replication::{Environment as _, MemberJobs};
 use dynomite_state::identity::address_of;
 use dynomite_state::{ClusterId, MissingData, NodeProfile};
@@ -48,6 +47,7 @@ impl World {
             control.replication.lack(MissingData::Writes);
         }
         let disk = lock(&host.disk);
+        control.members.verifier.set_has_one_database(disk.notes.contains(&Note::OnlyFirstDatabase));
         let start = Start {
             configured: match host.setup {
                 Setup::Auto => Configured::Auto,
@@ -89,13 +89,9 @@ impl World {
     }
 
     pub(super) fn save_hints(&mut self, number: usize) {
-        let is_kept = lock(&self.modes().hosts[number].disk).is_kept;
         let member = &mut self.members[number];
         let unsaved = member.node.iter().flat_map(|node| node.control.replication.hints.unsaved(Duration::ZERO));
         member.hints.extend(unsaved);
-        if !is_kept {
-            member.hints.clear();
-        }
     }
 
     pub(super) fn restart(&mut self, number: usize, setup: Setup) -> Result<(), String> {
@@ -124,15 +120,6 @@ impl World {
             self.members[number].look_ahead();
         }
         self.await_step(number, &site, |world| writer(world) != Some(true))?;
-        if !lock(&self.modes().hosts[number].disk).is_kept && self.is_running(number, &site) {
-            let now = self.now;
-            self.modes().stops_without_files.push(now);
-            let (done, own) = (Reply::default(), site.clone());
-            let reply = done.clone();
-            site.exchange.spawn(Box::new(move || _ = reply.set(pass_on(&*own).is_ok())));
-            self.members[number].look_ahead();
-            self.await_step(number, &site, |_| done.get().is_some())?;
-        }
         // A process that was killed meanwhile may have a successor.
         if !self.is_running(number, &site) {
             return self.stop(number);

@@ -15,7 +15,7 @@ impl Membership {
         self.topology.find(&node.host, node.port).or(is_own.then_some(PeerId::SELF))
     }
 
-    /// This node has a state directory, and has saved nothing there for its place. So its tokens are more likely a
+    /// An operator has chosen a state directory, and this node has saved nothing there for its place. So its tokens are more likely a
     /// mistake than its address is, and the only rack has no replica that could make up for that.
     pub fn doubt_own_place(&mut self) {
         self.own_place.is_doubted = true;

@@ -85,8 +85,6 @@ pub enum Rule {
     Merging,
     /// A process continues the stream of an earlier one only if no replica has a later entry of it.
     FreshStream,
-    /// A node without files continues a stream of its earlier processes.
-    Adoption,
     /// A leader has the entries of other datacenters for which a client has waited, as far as its voters have them.
     Awaited,
     /// A call waits for the earlier writes of its client's node, however long that takes.

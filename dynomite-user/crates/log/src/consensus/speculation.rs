@@ -1,6 +1,6 @@
 //! The decisions that a leader's datastore has executed before their commit.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +18,8 @@ pub struct Speculation {
     /// `Flight::written` of one that the datastore has not answered, until the next leader is told.
     pub unanswered: Vec<u8>,
     pub suspects: Option<Suspects>,
+    /// Those with effects whose fate is unknown, each with the moment at which its batch was sent.
+    pub open: VecDeque<(Moment, Executed)>,
     /// Since when this process has known of no wrong value in the datastore.
     untainted_since: Option<Moment>,
 }
@@ -71,4 +73,22 @@ pub struct Suspects {
     pub searched: Vector,
     /// A script or a flush may have written other keys.
     pub has_more: bool,
+}
+
+/// The batches with decisions that a datastore has got, and that may be rolled back. Each is named by the moment at which it was sent.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct OpenBatches {
+    /// The oldest and the newest one.
+    pub range: Option<(Moment, Moment)>,
+    /// The newest one that the datastore has answered.
+    pub answered: Moment,
+    /// Counts the times that a datastore has got writes which may not count.
+    pub rollbacks: u64,
+}
+
+impl OpenBatches {
+    pub(crate) fn add(&mut self, batch: Moment, is_answered: bool) {
+        self.range = Some(self.range.map_or((batch, batch), |(oldest, newest)| (oldest.min(batch), newest.max(batch))));
+        self.answered = if is_answered { self.answered.max(batch) } else { self.answered };
+    }
 }

@@ -50,8 +50,6 @@ pub struct Settings {
     pub has_only_copy: bool,
     /// Identifies the boot of the host. Records that were not synced may be lost after another boot.
     pub boot: String,
-    /// `Some`: the node has no files, and this tells its host from another one that has had its place in the ring.
-    pub host: Option<String>,
     /// The histories of the log that this process had before a time of plain replication, from `Writer::histories`.
     pub parents: Vec<(TokenSet, Vector)>,
     /// The newest version that the writer reads. Only tests change it.
@@ -75,7 +73,6 @@ impl Default for Settings {
             adopts_keys: true,
             has_only_copy: false,
             boot: String::new(),
-            host: None,
             parents: Vec::new(),
             version_max: Version::NEWEST,
         }

@@ -125,7 +125,6 @@ impl Replica {
         let may_write = may_write && !cx.defers_to_clock() && self.audit.obstacle(self.is_apart()).is_none();
         // The marker of the next entry stands for all earlier ones of its stream.
         let may_write = may_write && !is_read_only && flight.applied.includes(&self.state.own_entries());
-        let may_write = may_write && !self.waits_for_stream(flight, cx);
         let gives_keys = self.gives_keys(flight, may_write, cx);
         self.audit.plan_inquiry(&self.state, &self.streams, flight, gives_keys, cx);
         self.plan_readings(flight, cx);

@@ -80,7 +80,7 @@ impl Replica {
         }
         let mut effects = Vec::new();
         write_flush(&mut effects);
-        let origin = self.stream_for_entry(&Flight { applied: self.state.applied.clone(), ..Flight::default() }, cx);
+        let origin = self.stream_for_entry(cx);
         let (number, micros, shard) = (self.state.log.logged().get(origin) + 1, cx.next_stamp(), cx.tokens.id());
         let seen = self.state.log.logged().clone();
         self.state.publish(Entry { origin, number, micros, shard, seen, decision: None, effects: effects.into() }, cx);

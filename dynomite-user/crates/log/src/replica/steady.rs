@@ -37,6 +37,7 @@ impl Replica {
     /// after that, when the fate of their decisions is known.
     pub fn confirm(&mut self, cx: &mut Context) {
         self.take_void(cx);
+        self.settle_batches(cx);
         let is_clean = self.is_clean();
         self.state.election.acknowledge(is_clean, cx);
         if !self.held.is_empty() {

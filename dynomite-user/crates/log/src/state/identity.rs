@@ -25,7 +25,7 @@ use crate::model::marker::{Lineage, Marker};
 use crate::model::position::{NodeId, Origin, Vector};
 use crate::storage::record::State;
 pub use rivals::Rivals;
-pub use stream::{OwnStream, adoptable, sign};
+pub use stream::OwnStream;
 
 /// Where the keys of the datastore come from.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

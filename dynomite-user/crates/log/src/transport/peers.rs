@@ -204,11 +204,6 @@ impl Peers {
         self.peers.get(&id).is_some_and(|peer| peer.linked_at.is_some() && self.is_recent(peer.heard_directly, now))
     }
 
-    /// Returns true if the node's last report says that it hears this one directly.
-    pub fn is_heard_by(&self, id: NodeId, own: NodeId) -> bool {
-        self.peers.get(&id).is_some_and(|peer| peer.report.hears.contains(&own))
-    }
-
     pub fn is_reachable(&self, id: NodeId, now: Moment) -> bool {
         self.peers.get(&id).is_some_and(|peer| self.is_recent(peer.heard, now))
     }

@@ -57,8 +57,6 @@ pub struct View {
     pub seals: bool,
     /// The shard merges with others, so new calls of this node wait, and an idle replica seals its marker.
     pub is_merging: bool,
-    /// The replica adopts no earlier stream, because a merge may have skipped numbers of that stream at other replicas.
-    pub needs_new_stream: bool,
     /// This process has the files of the log.
     pub is_open: bool,
     /// A node of this rack has had a link to this one, and has none now.

@@ -246,7 +246,7 @@ impl Writer {
         while let Some((id, by)) = next_cut(self) {
             self.divide(id, &by);
         }
-        // A node without files may have keys that it no longer owns.
+        // A node that has lost its files may have keys that it no longer owns.
         self.each(|shard| {
             if shard.replica.is_none() && marker_of(shard).is_some_and(|(_, marker)| !marker.is_empty()) {
                 shard.open(Recovered::default());

@@ -304,7 +304,6 @@ impl Writer {
         self.cover(&merge.tokens);
         let whole = self.shards.get_mut(&merge.tokens.id()).expect("the ring does not cut its own shard");
         whole.cx.view.is_merging = true;
-        whole.cx.view.needs_new_stream = true;
         for part in &parts {
             self.cx.counts.add(&part.cx.counts);
             whole.cx.see(part.cx.stamps.last());

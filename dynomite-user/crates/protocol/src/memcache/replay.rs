@@ -54,7 +54,15 @@ pub fn lacks_item(frame: &[u8], reply: &[u8]) -> bool {
 
 /// Returns true if a replica has refused an `add`, or its meta form.
 pub fn has_other_item(frame: &[u8], reply: &[u8]) -> bool {
-    is_refusal(reply) && matches!((verb(frame), mode(frame)), (Some(ADD), _) | (Some(MS), Some(b'E')))
+    is_refusal(reply) && is_add(frame)
+}
+
+pub(crate) fn has_added(frame: &[u8], reply: &[u8]) -> bool {
+    !is_refusal(reply) && is_add(frame)
+}
+
+fn is_add(frame: &[u8]) -> bool {
+    matches!((verb(frame), mode(frame)), (Some(ADD), _) | (Some(MS), Some(b'E')))
 }
 
 fn is_refusal(reply: &[u8]) -> bool {

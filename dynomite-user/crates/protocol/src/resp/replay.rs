@@ -82,6 +82,17 @@ pub fn is_answered_by_leader(request: &Request<'_>) -> bool {
     }
 }
 
+/// Returns true if the reply says that a write has created a key or a field, which it does only where there is none.
+pub fn has_taken_lock(request: &Request<'_>, reply: &[u8]) -> bool {
+    match request.command.replay() {
+        _ if results::is_needed(request) => false,
+        Some(Replay::Item) => memcache::replay::has_added(request.frame, reply),
+        Some(Replay::Set) => conditional::has_option(request, b"nx") && conditional::has_set(request, reply),
+        Some(Replay::Unconditional(name, _)) => name != "RENAME" && found(reply) == Some(1),
+        _ => false,
+    }
+}
+
 /// Returns true if every replica that executes the request answers with the same status.
 pub fn says_ok(request: &Request<'_>) -> bool {
     request.command.has(Flags::SAYS_OK) || request.command.replay() == Some(Replay::Set) && request.args == 3

@@ -10,7 +10,7 @@ use std::io;
 use dynomite_base::{Histogram, Moment, Stat, Stats};
 use dynomite_protocol::memcache::pairing::{self, Pairing};
 use dynomite_protocol::{Database, Databases, Expect, ReplyScanner, Scanned};
-use dynomite_state::WriteTracker;
+use dynomite_state::{WriteTracker, WritesSeen};
 
 use super::buffer::Pool;
 use super::descriptors::Lease;
@@ -18,6 +18,7 @@ use super::lifecycle::LinkEnd;
 use super::link::Link;
 use super::shared_datastores::runs_script;
 use super::transport::Transport;
+use super::uncommitted::Held;
 use crate::coordinator::{ClientId, Leg, Outgoing, SendError};
 
 /// One frame that was queued and is not answered yet.
@@ -57,6 +58,9 @@ pub struct Datastore<T: Transport> {
     pub owner: Option<ClientId>,
     /// Only for a connection that belongs to one client.
     pub lease: Option<Lease>,
+    /// Only for such a connection, too.
+    pub writes_seen: WritesSeen,
+    pub(super) held: Option<Held>,
     /// Those that are not answered, for `hot_cache`.
     pub writes: WriteTracker,
     /// Number of bytes in `sent`.
@@ -134,6 +138,8 @@ impl<T: Transport> Datastore<T> {
             scanner,
             owner,
             lease: None,
+            writes_seen: WritesSeen::default(),
+            held: None,
             writes: WriteTracker::default(),
             unanswered: 0,
             queue: UnwrittenFrames::default(),

@@ -14,6 +14,7 @@ use super::lifecycle::LinkEnd;
 use super::link::LinkProgress;
 use super::silence::datastore_time_limit;
 use super::transport::Readiness;
+use super::uncommitted::AfterRead;
 use super::worker::{Host, Worker};
 use crate::coordinator::Effects as _;
 use crate::coordinator::clients::series_replies::Collected;
@@ -44,12 +45,31 @@ impl<H: Host> Worker<H> {
     fn read_datastore(&mut self, index: usize, closed: bool) {
         loop {
             let Some(datastore) = self.io.datastores.get_mut(index) else { return };
-            match datastore.link.read(datastore.need, &mut self.io.pool) {
+            if let Some(held) = &mut datastore.held {
+                held.is_closed |= closed;
+                return;
+            }
+            let read = datastore.link.read(datastore.need, &mut self.io.pool);
+            if let Ok(Some((count, _))) = read {
+                self.stats.add(Stat::datastore_bytes_in, count as u64);
+            }
+            if datastore.owner.is_some() && !datastore.link.inbox.is_empty() {
+                let has_more = matches!(read, Ok(Some((_, true))));
+                match self.hold_uncommitted(index, has_more, closed || read.is_err()) {
+                    AfterRead::ReadMore => continue,
+                    AfterRead::Stop => return,
+                    // The last read of a series has found nothing.
+                    AfterRead::PassOn if !matches!(read, Ok(Some(_))) && !self.handle_replies(index) => {
+                        return self.lose_datastore(index, Stat::server_err);
+                    }
+                    AfterRead::PassOn => {}
+                }
+            }
+            match read {
                 // The end of the connection is reported only once.
                 Ok(None) if closed => return self.datastore_closed(index),
                 Ok(None) => return,
-                Ok(Some((count, filled))) => {
-                    self.stats.add(Stat::datastore_bytes_in, count as u64);
+                Ok(Some((_, filled))) => {
                     if !self.handle_replies(index) {
                         return self.lose_datastore(index, Stat::server_err);
                     }
@@ -63,6 +83,15 @@ impl<H: Host> Worker<H> {
                     return self.lose_datastore(index, Stat::server_err);
                 }
             }
+        }
+    }
+
+    /// Passes on the bytes that have waited, and reads those behind them.
+    pub(super) fn continue_reading(&mut self, index: usize, closed: bool) {
+        if self.handle_replies(index) {
+            self.read_datastore(index, closed)
+        } else {
+            self.lose_datastore(index, Stat::server_err)
         }
     }
 
@@ -336,6 +365,7 @@ impl<H: Host> Worker<H> {
     /// Ends connection attempts that take too long, and connections that do not answer.
     pub(super) fn check_datastores(&mut self) {
         self.io.move_to_unix_socket();
+        self.on_writes_settled(false);
         // A client that waits at a node which has left goes to the new owner after the switch.
         let is_switching = self.control.fence.is_switching();
         self.follow_leaders();

@@ -12,7 +12,7 @@ use dynomite_log::call::Submission;
 use dynomite_protocol::Decoder;
 use dynomite_protocol::peer::PeerServerCodec;
 use dynomite_ring::{Node, Topology};
-use dynomite_state::{Control, PeerDirectory, PeerStatus};
+use dynomite_state::{Control, Owed, PeerDirectory, PeerStatus};
 
 use super::client::Client;
 use super::descriptors::{DescriptorUse, Descriptors, ReservedDescriptors};
@@ -114,7 +114,7 @@ impl Worker<InMemory> {
         } else {
             self.peers_in += 1;
             self.stats.bump(Stat::dnode_client_connections);
-            (None, Role::Peer(Box::new(PeerServer::new(PeerServerCodec::new(protocol)))))
+            (None, Role::Peer(Box::new(PeerServer::new(PeerServerCodec::new(protocol), Owed::Nothing))))
         };
         let token = PollToken::Client(index);
         let stream = self.io.registry.open(token, StreamPhase::Open);

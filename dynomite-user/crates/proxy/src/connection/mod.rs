@@ -33,5 +33,6 @@ pub mod silence;
 pub(crate) mod throttle;
 mod tracking;
 pub mod transport;
+mod uncommitted;
 pub mod unproven;
 pub mod worker;

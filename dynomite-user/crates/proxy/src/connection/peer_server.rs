@@ -5,13 +5,13 @@ use std::collections::VecDeque;
 
 use dynomite_base::{Histogram, Stat, Stats};
 use dynomite_protocol::Decoder;
-use dynomite_protocol::codec::is_of_a_limit;
+use dynomite_protocol::codec::{PING, is_of_a_limit};
 use dynomite_protocol::peer::matching::Responder;
 use dynomite_protocol::peer::{DecodedRequest, Message, PeerServerCodec};
 use dynomite_ring::{Node, Topology};
 use dynomite_state::identity::address_of;
 use dynomite_state::inbox::is_empty_announcement;
-use dynomite_state::{Generation, GossipKind, Hello, NodePlace, PeerDirectory, ReceivedGossip};
+use dynomite_state::{Generation, GossipKind, Hello, MismatchKind, NodePlace, Owed, PeerDirectory, ReceivedGossip};
 
 use super::transport::Socket;
 use super::worker::{Host, Worker};
@@ -63,6 +63,7 @@ pub struct PeerServer {
     hello: Option<Box<Hello>>,
     /// The address that the sender has given in an accepted handshake.
     caller: Option<String>,
+    owed: Owed,
 }
 
 impl Role {
@@ -79,7 +80,7 @@ impl PeerServer {
         Some(codec.farewell())
     }
 
-    pub fn new(codec: PeerServerCodec) -> PeerServer {
+    pub fn new(codec: PeerServerCodec, owed: Owed) -> PeerServer {
         PeerServer {
             codec: Some(codec),
             responder: Responder::default(),
@@ -91,6 +92,7 @@ impl PeerServer {
             generation: None,
             hello: None,
             caller: None,
+            owed,
         }
     }
 
@@ -163,6 +165,13 @@ impl<H: Host> Worker<H> {
                 break;
             }
             let incoming = codec.decode(&bytes[done..], &self.settings.limits);
+            if self.owed(index) == Owed::Password && !self.is_harmless(&incoming) {
+                self.refuse_stranger(
+                    index,
+                    &"it has not shown this node's requirepass, and is no known member (peer_allow)",
+                );
+                continue;
+            }
             let is_garbage = matches!(incoming, DecodedRequest::Garbage { .. });
             is_proven |= matches!(
                 incoming,
@@ -229,7 +238,7 @@ impl<H: Host> Worker<H> {
                     done += consumed;
                 }
                 DecodedRequest::Incomplete { need: bytes_needed } => {
-                    if is_empty_announcement(&bytes[done..]) {
+                    if is_empty_announcement(&bytes[done..]) && self.owed(index) != Owed::Password {
                         self.on_gossip(index, (Message::Gossip, 0), false, b"");
                     }
                     need = bytes_needed;
@@ -252,6 +261,38 @@ impl<H: Host> Worker<H> {
         done
     }
 
+    /// A certificate counts as a secret, too.
+    #[inline]
+    fn owed(&self, index: usize) -> Owed {
+        let Some(client) = self.io.clients.get(index) else { return Owed::Password };
+        match &client.role {
+            Role::Peer(peer) if self.io.peers.settings.tls.is_none() || !client.stream.is_encrypted() => peer.owed,
+            _ => Owed::Nothing,
+        }
+    }
+
+    /// Returns true for the messages that precede a handshake, or that show no more than the stats port does.
+    fn is_harmless(&self, incoming: &DecodedRequest<'_>) -> bool {
+        match incoming {
+            DecodedRequest::Request { request, .. } => request.frame == PING,
+            DecodedRequest::Gossip { message, is_ours, .. } => *message == Message::Gossip && *is_ours,
+            DecodedRequest::Replication => self.settings.datastore_checks_replicas,
+            DecodedRequest::HelloWanted
+            | DecodedRequest::Hello { .. }
+            | DecodedRequest::Generation { .. }
+            | DecodedRequest::Garbage { .. }
+            | DecodedRequest::Incomplete { .. } => true,
+            _ => false,
+        }
+    }
+
+    fn refuse_stranger(&mut self, index: usize, why: &dyn std::fmt::Display) {
+        if let Some(client) = self.io.clients.get(index) {
+            self.io.limited_log.handshake_failed("node", &client.stream.peer_name(), why, self.io.now);
+        }
+        self.end_peer(index, Stat::peer_strangers_refused);
+    }
+
     fn send_hello(&mut self, index: usize) {
         let hello = self.control.members.verifier.hello(self.coordinator.topology());
         let Some(client) = self.io.clients.get_mut(index) else { return };
@@ -266,16 +307,20 @@ impl<H: Host> Worker<H> {
         let sent = self.peer_mut(index).and_then(|peer| peer.hello.take());
         let (verifier, topology) = (&self.control.members.verifier, self.coordinator.topology());
         let own = sent.map_or_else(|| verifier.hello(topology), |sent| *sent);
-        let Ok(caller) = verifier.on_call(&own, payload, topology, self.io.now) else {
-            self.review_exclusion();
-            return self.end_peer(index, Stat::peer_strangers_refused);
+        let caller = match verifier.on_call(&own, (payload, self.owed(index)), topology, self.io.now) {
+            Ok(caller) => caller,
+            Err(mismatch) if mismatch.kind == MismatchKind::Password => return self.refuse_stranger(index, &mismatch),
+            Err(_) => {
+                self.review_exclusion();
+                return self.end_peer(index, Stat::peer_strangers_refused);
+            }
         };
         // The caller has returned, and would count as unreachable until the next attempt, which may be seconds away.
         if self.io.peers.is_unreachable(&caller) {
             self.control.members.verifier.redial();
         }
         if let Some(peer) = self.peer_mut(index) {
-            peer.caller = Some(caller);
+            (peer.caller, peer.owed) = (Some(caller), Owed::Nothing);
         }
     }
 

@@ -193,6 +193,7 @@ impl<T: Transport> Io<T> {
         });
         let mut datastore = Datastore::new(link, scanner, owner);
         datastore.databases = databases;
+        datastore.writes_seen = self.control.as_ref().map_or_default(|control| control.open_writes.seen());
         datastore.writes = WriteTracker::new(self.control.as_ref().and_then(|control| control.requests.versions()));
         entry.insert(datastore);
         index

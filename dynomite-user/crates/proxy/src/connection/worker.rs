@@ -48,6 +48,8 @@ pub struct Worker<H: Host> {
     pub scratch: Vec<u8>,
     /// Clients whose requests are not read until they read their replies.
     unread: Vec<usize>,
+    /// The connections to the datastore whose bytes wait for a commit.
+    pub(super) held: Vec<usize>,
     shortage: Shortage,
     /// Clients that sent their end while they were blocked, and that the datastore is to unblock.
     unblocking: Vec<usize>,
@@ -101,6 +103,7 @@ impl<H: Host> Worker<H> {
             handshakes: Handshakes::default(),
             scratch: vec![0; SCRATCH_BYTES],
             unread: Vec::new(),
+            held: Vec::new(),
             shortage: Shortage::default(),
             unblocking: Vec::new(),
             unreceived: Vec::new(),

@@ -76,6 +76,23 @@ pub fn compare<D: PartialEq>(held_at: &[(D, Option<&[u8]>)], right: Option<usize
     KeyComparison::Behind((0..all.len()).filter(|number| is_behind(&all[*number])).collect())
 }
 
+/// Returns a replica that lacks the key, if that is right: most replicas lack it, and no datacenter's majority has one value.
+/// `has_had_keys`: the replica is neither new nor emptied, so it lacks a key because that was deleted.
+pub(crate) fn deleted_at<D: PartialEq>(
+    held_at: &[(D, Option<&[u8]>)],
+    has_had_keys: impl Fn(usize) -> bool,
+) -> Option<usize> {
+    let lacks = |number: &usize| held_at[*number].1.is_some_and(is_missing) && has_had_keys(*number);
+    let is_of_quorum = |(datacenter, held): &(D, Option<&[u8]>)| {
+        let near = held_at.iter().filter(|(other, _)| other == datacenter);
+        held.is_none_or(|held| !is_missing(held))
+            && 2 * near.clone().filter(|(_, other)| other == held).count() > near.count()
+    };
+    let mut lacking = (0..held_at.len()).filter(lacks);
+    let has_most = 2 * lacking.clone().count() > held_at.len() && !held_at.iter().any(is_of_quorum);
+    lacking.next().filter(|_| has_most)
+}
+
 /// Returns true if a replica has the right state and no hint for the key. `behind`: the result of `compare` for `held_at`.
 pub(crate) fn has_source<D>(
     held_at: &[(D, Option<&[u8]>)],
@@ -133,6 +150,17 @@ mod tests {
         for (hinted, expected) in [(&[0, 1][..], true), (&[0, 1, 2], false)] {
             assert_eq!(has_source(&held, &[3], |number| hinted.contains(&number)), expected, "{hinted:?}");
         }
+    }
+
+    #[test]
+    fn the_absence_of_a_majority_counts_unless_its_replicas_are_new() {
+        let deleted = |held: &[(u8, &'static str)], new: &[usize]| {
+            let held: Vec<_> = held.iter().map(|(datacenter, held)| (datacenter, Some(held.as_bytes()))).collect();
+            deleted_at(&held, |number| !new.contains(&number))
+        };
+        let three = [(0, "a"), (0, "no"), (0, "no")];
+        assert_eq!([deleted(&three, &[]), deleted(&three, &[2]), deleted(&three[..2], &[])], [Some(1), None, None]);
+        assert_eq!(deleted(&[(1, "a"), (0, "no"), (0, "no")], &[]), None);
     }
 
     #[test]

@@ -311,7 +311,10 @@ impl Healer {
             other_racks(&topology).into_iter().flatten().all(is_read) && environment.shared().datastore.is_readable()
         };
         let decides_all = environment.shared().mode.has_log();
-        let pass = Pass { percent: URGENT_PERCENT, is_urgent: true, asks_all: true, decides_all, ..Pass::default() };
+        // The log copies no absence, so keys are deleted before it begins.
+        let deletes = !decides_all;
+        let pass =
+            Pass { percent: URGENT_PERCENT, is_urgent: true, asks_all: true, decides_all, deletes, ..Pass::default() };
         let done = if are_read() { self.run_pass(environment, tasks, pass) } else { Ok(false) };
         environment.stats().set(Stat::comparing, 0);
         Ok(done? && are_read())

@@ -1,13 +1,9 @@
-//! Gives hints to other owners and to other nodes when the members change.
+//! Gives hints to other owners when the members change.
 
 use std::sync::Arc;
 
 use dynomite_ring::{PeerId, Place, Token, Topology};
-use dynomite_state::hints::hint_log;
-use dynomite_state::{Hints, HintsCall, Missed};
-
-use crate::environment::Environment;
-use crate::member_calls::call_members;
+use dynomite_state::{Hints, Missed};
 
 /// Gives the hints of nodes that have left, or have other tokens, to the nodes that own these keys in the same rack now.
 pub(crate) fn follow_owners(
@@ -35,31 +31,6 @@ pub(crate) fn follow_owners(
         hints.add(moved, now);
         hints.remove_all(&place);
     }
-}
-
-/// Gives all hints to another member, because this node stops and has no file for them.
-pub fn pass_on(environment: &dyn Environment) -> Result<(), String> {
-    /// The member serves no client while it takes one part.
-    const PART_BYTES: usize = 64 << 10;
-    let all = environment.shared().hints.hand_over();
-    if all.is_empty() {
-        return Ok(());
-    }
-    let topology = environment.topology();
-    let mut members = call_members(environment)?;
-    let member =
-        members.iter_mut().min_by_key(|member| !topology.is_near(member.peer)).ok_or("no other node can be reached")?;
-    let place = Place::of(topology.own());
-    let mut rest = &all[..];
-    while !rest.is_empty() {
-        let whole = hint_log::read(&rest[..PART_BYTES.min(rest.len())], |_, _| {});
-        let (part, behind) = rest.split_at(if whole == 0 { rest.len() } else { whole });
-        let words = HintsCall::Keep(part).encode(&place);
-        member.node.ask(&words).map_err(|error| format!("{}: {error}", member.name))?;
-        rest = behind;
-    }
-    tracing::info!("{} keeps the hints of this node now", member.name);
-    Ok(())
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use dynomite_ring::{Node, PeerId, Place, Rack, Token, Topology};
 use dynomite_state::Missed;
 
 use super::catch_up::{BatchContext as _, Digest};
-use super::compare::{KeyComparison, compare, has_source, is_compared, is_missing, shown};
+use super::compare::{KeyComparison, compare, deleted_at, has_source, is_compared, is_missing, shown};
 use super::digests::{receive_digests, request_digests};
 use super::session::HealingSession;
 use crate::conversation::Conversation;
@@ -79,6 +79,8 @@ pub struct Pass<'a> {
     pub from: Option<&'a RackName>,
     /// Where no replica is known to be right, the first one that has the key is.
     pub decides_all: bool,
+    /// A key that most replicas lack is deleted at the others.
+    pub deletes: bool,
 }
 
 impl Pass<'_> {
@@ -270,12 +272,14 @@ impl HealingSession<'_> {
         }
         let ask = |(peer, keys): (PeerId, Vec<Key>)| Some((peer, self.digests(peer, &keys).ok()?.into_iter()));
         let mut digests: BTreeMap<_, _> = asked.into_iter().filter_map(ask).collect();
+        let filled = if pass.deletes && !new.is_empty() { self.filled(topology) } else { BTreeSet::new() };
         for (at, (key, replicas)) in new.iter().zip(replicas).enumerate() {
             let held: Vec<Option<Digest>> = replicas.iter().map(|peer| digests.get_mut(peer)?.next()).collect();
             let datacenter = |peer| topology.node(peer).map_or("", |node| &*node.datacenter);
             let held: Vec<_> =
                 replicas.iter().zip(&held).map(|(peer, held)| (datacenter(*peer), held.as_deref())).collect();
             let right = right.as_ref().and_then(|right| replicas.iter().position(|peer| right.contains(peer)));
+            let right = right.or_else(|| deleted_at(&held, |number| filled.contains(&replicas[number])));
             let own = replicas.iter().position(|peer| *peer == PeerId::SELF).and_then(|own| held[own].1);
             let first = held.iter().position(|(_, digest)| digest.is_some_and(|digest| !is_missing(digest)));
             let comparison = match compare(&held, right) {
@@ -314,6 +318,20 @@ impl HealingSession<'_> {
         Ok(())
     }
 
+    /// Returns the replicas whose keys and deletions come to at least half the keys of the fullest one, for an equal share of
+    /// the ring. The others are new, or have lost their keys.
+    fn filled(&mut self, topology: &Topology) -> BTreeSet<PeerId> {
+        let (owned, mut counts) = (topology.owned_tokens(true), Vec::new());
+        for peer in self.readable(topology).into_iter().chain([PeerId::SELF]) {
+            let (Ok(node), Some(tokens)) = (self.node(peer), owned.get(&peer)) else { continue };
+            let (keys, info) = (node.key_count().unwrap_or(0), node.ask(&["INFO", "commandstats"]).unwrap_or_default());
+            let deletions = ["del", "unlink"].map(|name| command_figure(&info, name, "calls=")).iter().sum::<u64>();
+            counts.push((peer, [keys, keys + deletions].map(|count| count as f64 / tokens.size().max(1) as f64)));
+        }
+        let most = counts.iter().map(|(_, [keys, _])| *keys).fold(0.0, f64::max);
+        counts.into_iter().filter(|(_, [_, had])| 2.0 * had >= most).map(|(peer, _)| peer).collect()
+    }
+
     pub(super) fn digests(&mut self, peer: PeerId, keys: &[Key]) -> Result<Vec<Digest>, String> {
         let environment = self.environment;
         let keys: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
@@ -342,11 +360,7 @@ impl HealingSession<'_> {
     /// Returns how long this node's datastore has worked for comparisons since its start.
     fn busy(&mut self) -> Duration {
         let info = self.own.ask(&["INFO", "commandstats"]).unwrap_or_default();
-        let usec = |command: &str| -> u64 {
-            let fields = value_of(&info, command).unwrap_or_default();
-            fields.split(',').find_map(|field| field.strip_prefix("usec=")?.parse().ok()).unwrap_or(0)
-        };
-        Duration::from_micros(usec("cmdstat_eval") + usec("cmdstat_scan") + usec("cmdstat_info"))
+        Duration::from_micros(["eval", "scan", "info"].map(|name| command_figure(&info, name, "usec=")).iter().sum())
     }
 
     /// Begins a step, after which the datastore may `rest`.
@@ -419,6 +433,12 @@ impl HealingSession<'_> {
             cursor = next;
         }
     }
+}
+
+/// Takes the reply to INFO commandstats.
+fn command_figure(info: &str, command: &str, field: &str) -> u64 {
+    let fields = value_of(info, &format!("cmdstat_{command}")).unwrap_or_default();
+    fields.split(',').find_map(|one| one.strip_prefix(field)?.parse().ok()).unwrap_or(0)
 }
 
 /// Keeps a hint for each of these replicas, whose state of the key is wrong.

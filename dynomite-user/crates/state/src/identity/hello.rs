@@ -31,8 +31,12 @@ pub struct Hello {
     pub holders: Option<Holders>,
     /// An operator has just ordered that its keys replace those of diverged replicas.
     pub is_resolving: bool,
+    /// Its log leaves the databases behind the first one alone.
+    pub has_one_database: bool,
     /// Only in the caller's message.
     pub expects: Option<Expectation>,
+    /// Only in the caller's message: see `passwords`.
+    pub proofs: Vec<String>,
 }
 
 /// How a node replicates at the moment.
@@ -74,12 +78,9 @@ pub struct NodeProfile {
     pub log_version_max: u8,
     /// The advertised address.
     pub address: String,
-    /// Since when the node has had this address, place and options, in microseconds since 1970. Without a directory
-    /// that is the start of the process.
+    /// Since when the node has had this address, place and options, in microseconds since 1970.
     pub started: u64,
     pub gossips: bool,
-    /// It saves its `ClusterId`.
-    pub has_directory: bool,
     pub has_seed_provider: bool,
 }
 
@@ -100,7 +101,6 @@ impl Default for NodeProfile {
             address: String::new(),
             started: 0,
             gossips: false,
-            has_directory: false,
             has_seed_provider: false,
         }
     }
@@ -158,7 +158,9 @@ impl Hello {
             removals,
             holders,
             is_resolving,
+            has_one_database,
             expects,
+            proofs,
         } = self;
         let log = format!("{LOG_TEXT}{log_version}");
         let expects = expects.as_ref().map(|Expectation { address, place, check }| {
@@ -182,7 +184,8 @@ impl Hello {
             "address": profile.address,
             "started": profile.started,
             "gossips": profile.gossips,
-            "has_directory": profile.has_directory,
+            // Release 0.4.0 requires this field.
+            "has_directory": true,
             "has_seed_provider": profile.has_seed_provider,
             "place": place.json(),
             "cluster_id": cluster_id.to_string(),
@@ -190,7 +193,9 @@ impl Hello {
             "removals": removals.to_string(),
             "holders": holders.as_ref().map(Holders::to_string),
             "is_resolving": is_resolving,
+            "has_one_database": has_one_database,
             "expects": expects,
+            "proofs": proofs,
         });
         format!("{value}\n")
     }
@@ -218,7 +223,6 @@ impl Hello {
                 address: text(&value["address"])?,
                 started: value["started"].as_u64()?,
                 gossips: value["gossips"].as_bool()?,
-                has_directory: value["has_directory"].as_bool()?,
                 has_seed_provider: value["has_seed_provider"].as_bool()?,
             },
             replicates: match value["replicates"].as_str() {
@@ -234,6 +238,8 @@ impl Hello {
             removals: value["removals"].as_str().and_then(Removals::parse).unwrap_or_default(),
             holders: value["holders"].as_str().and_then(Holders::parse),
             is_resolving: value["is_resolving"] == true,
+            has_one_database: value["has_one_database"] == true,
+            proofs: value["proofs"].as_array().into_iter().flatten().filter_map(text).collect(),
             expects: if value["expects"].is_null() { None } else { Some(expectation(&value["expects"])?) },
         })
     }

@@ -26,6 +26,14 @@ impl Verifier {
         self.state().verified.get(address).map(|peer| (peer.replicates.clone(), peer.basis))
     }
 
+    pub fn set_has_one_database(&self, has_one_database: bool) {
+        self.state().has_one_database = has_one_database;
+    }
+
+    pub fn has_one_database_at(&self, address: &str) -> bool {
+        self.state().verified.get(address).is_some_and(|peer| peer.has_one_database)
+    }
+
     /// Returns true if a node of another rack has shown the log of the whole cluster since the last call.
     pub fn take_met_log(&self) -> bool {
         std::mem::take(&mut self.state().has_met_log)

@@ -119,7 +119,7 @@ impl Refusals {
             // A node of another cluster that has got the address of a member is younger than the members that remain.
             MismatchKind::Cluster => refusal.is_older,
             // The other node is not the expected one, which says nothing about this one.
-            MismatchKind::Place => false,
+            MismatchKind::Place | MismatchKind::Password => false,
             // No vote changes an operator's order.
             MismatchKind::Removed | MismatchKind::Replaced => false,
         };

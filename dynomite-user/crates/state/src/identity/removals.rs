@@ -150,13 +150,6 @@ impl Verifier {
         !state.removals.is_empty() && state.removals.refuses(&NodePlace::of(own), &state.profile.address)
     }
 
-    /// Returns true if a member was removed that had both the place and the address of this node.
-    pub fn has_removed_address(&self, own: &Node) -> bool {
-        let state = self.state();
-        let key = (place_mark(&NodePlace::of(own)), address_mark(&state.profile.address));
-        state.removals.0.get(&key).is_some_and(|removal| removal.scope != Scope::None)
-    }
-
     /// Returns true if this process has had links to the node that told it of its removal.
     pub fn was_removed_while_running(&self) -> bool {
         self.state().was_removed_while_running

@@ -22,7 +22,7 @@ fn start(ring: &str, change: impl FnOnce(&mut NodeProfile)) -> Process {
     let (mut nodes, number) = (ring.split(' ').map(node), STARTS.fetch_add(1, Ordering::Relaxed));
     let topology = Topology::build(nodes.next().unwrap(), nodes.collect()).unwrap();
     let (address, started) = (address_of(topology.own()), number.into());
-    let mut profile = NodeProfile { address, started, has_directory: true, ..NodeProfile::default() };
+    let mut profile = NodeProfile { address, started, ..NodeProfile::default() };
     change(&mut profile);
     let verifier = Arc::new(Verifier::default());
     verifier.configure(profile, ClusterId::new(0, number.wrapping_mul(2_654_435_761)));
@@ -54,7 +54,10 @@ fn call(caller: &Process, callee: &Process) -> Result<(), MismatchKind> {
     let first = callee.verifier.hello(&callee.topology);
     let (second, verdict) = handshake.answer(first.payload().as_bytes());
     let payload = second.splitn(2, |byte| *byte == b'\n').nth(1).unwrap();
-    assert_eq!(callee.verifier.on_call(&first, payload, &callee.topology, Moment(0)).map(drop), verdict);
+    assert_eq!(
+        callee.verifier.on_call(&first, (payload, Owed::Nothing), &callee.topology, Moment(0)).map(drop),
+        verdict
+    );
     verdict.map_err(|mismatch| mismatch.kind)
 }
 
@@ -258,7 +261,6 @@ fn a_successor_at_another_address_does_not_let_the_removed_node_in() {
     remove(&a, &b);
     assert_eq!(call(&successor, &a), Err(MismatchKind::Removed));
     assert!(call(&b, &a).is_err());
-    assert_eq!([&b, &successor].map(|one| one.verifier.has_removed_address(one.topology.own())), [true, false]);
     successor.verifier.take_place(successor.topology.own());
     assert_eq!([call(&a, &successor), call(&b, &a)], [Ok(()), Err(MismatchKind::Removed)]);
     for (saved_by, verdict) in [(&a, Err(MismatchKind::Removed)), (&successor, Ok(()))] {

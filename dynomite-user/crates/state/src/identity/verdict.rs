@@ -1,7 +1,6 @@
 //! Decides whether two nodes may use a link, from their two messages alone.
 //!
-//! If both have a `cluster_name`, the names decide. If neither has a name or a directory, the cluster is not compared.
-//! Otherwise the two are of one cluster in these cases:
+//! If both have a `cluster_name`, the names decide. Otherwise the two are of one cluster in these cases:
 //!
 //! | case | evidence |
 //! |---|---|
@@ -35,6 +34,8 @@ pub enum MismatchKind {
     Removed,
     /// Another node has had the place of one of the two.
     Replaced,
+    /// Only the callee finds this one.
+    Password,
 }
 
 /// The end of the text of `MismatchKind::Removed`.
@@ -66,6 +67,12 @@ impl Mismatch {
         Mismatch { kind: MismatchKind::Place, text }
     }
 
+    pub(super) fn without_password(address: &str) -> Mismatch {
+        let text =
+            format!("{} has not shown this node's requirepass, and is no known member (peer_allow)", shown(address));
+        Mismatch { kind: MismatchKind::Password, text }
+    }
+
     pub(super) fn invalid(sender: &str) -> Mismatch {
         Mismatch { kind: MismatchKind::Cluster, text: format!("{sender} has sent an invalid handshake") }
     }
@@ -89,7 +96,7 @@ pub(super) fn judge(caller: &Hello, expects: &Expectation, callee: &Hello) -> Re
     let (ours, theirs) = (&caller.profile, &callee.profile);
     let is_one_cluster = match (&ours.cluster_name, &theirs.cluster_name) {
         (Some(ours), Some(theirs)) => differs(MismatchKind::Cluster, "cluster_name", ours, theirs).map(|()| true)?,
-        _ => !has_identity(ours) && !has_identity(theirs) || is_one_cluster(caller, expects, callee),
+        _ => is_one_cluster(caller, expects, callee),
     };
     if !is_one_cluster && !callee.cluster_id.is_new() {
         let text = format!("{from} and {to} belong to different clusters");
@@ -143,10 +150,6 @@ pub(super) fn judge(caller: &Hello, expects: &Expectation, callee: &Hello) -> Re
         Some((.., address)) => Err(Mismatch::replaced(address)),
         None => Ok(()),
     }
-}
-
-fn has_identity(profile: &NodeProfile) -> bool {
-    profile.has_directory || profile.cluster_name.is_some()
 }
 
 fn is_one_cluster(caller: &Hello, expects: &Expectation, callee: &Hello) -> bool {

@@ -327,7 +327,7 @@ impl Replica {
         let (origin, number) = match job.term {
             Some(_) => (self.state.election.base().stream, self.state.election.position(&self.state.log).1 + 1),
             None => {
-                let stream = self.stream_for_entry(flight, cx);
+                let stream = self.stream_for_entry(cx);
                 (stream, self.state.log.logged().get(stream) + 1)
             }
         };

@@ -18,8 +18,6 @@ use crate::replica::redis::calls::Planned;
 use crate::state::phase::Stop;
 use crate::transport::view::View;
 
-/// So long after its start a process has exchanged reports with every replica that is up.
-const ADOPTION_TIME: Duration = Duration::from_millis(500);
 /// Under a load of reads a batch reads the marker so often. A foreign marker can stay unnoticed for that time.
 const CHECK_PERIOD: Duration = Duration::from_millis(10);
 
@@ -122,20 +120,9 @@ impl Markers {
 }
 
 impl Replica {
-    /// Returns true while the first entry of a new process waits for the reports with which it can continue a stream.
-    pub fn waits_for_stream(&self, flight: &Flight, view: &View) -> bool {
-        self.state.stream.wants_earlier(self.state.log.logged(), view)
-            && view.now.since(self.state.phase.survey().since) < ADOPTION_TIME
-            && self.state.adoptable_stream(&flight.applied, self.streams.known(), view).is_none()
-    }
-
     /// Returns the stream of the next own entry.
-    pub fn stream_for_entry(&mut self, flight: &Flight, cx: &mut Context) -> Origin {
-        let mut own = self.state.stream;
-        let earlier = || self.state.adoptable_stream(&flight.applied, self.streams.known(), &cx.view);
-        let stream = own.for_next_entry(&cx.view, earlier, || Origin::random(&mut cx.random));
-        self.state.stream = own;
-        stream
+    pub fn stream_for_entry(&mut self, cx: &mut Context) -> Origin {
+        self.state.stream.for_next_entry(&cx.view, || Origin::random(&mut cx.random))
     }
 
     /// Returns the marker if it is sealed for a merge of shards. Such a marker names no node, so that no process inherits its stream.
@@ -171,7 +158,7 @@ impl Replica {
                     (stream, number)
                 }
                 None => {
-                    let stream = self.stream_for_entry(flight, cx);
+                    let stream = self.stream_for_entry(cx);
                     applied.set(stream, self.state.log.logged().get(stream) + 1);
                     (stream, applied.get(stream))
                 }

@@ -124,6 +124,7 @@ impl Replica {
             // The number of that decision must not be used again in this term.
             if flight.decides() {
                 self.state.election.step_down("its datastore has not answered a decision");
+                cx.out.has_rollback |= flight.has_writes;
                 self.state.speculation.on_unanswered(flight.written);
             }
         }
@@ -280,6 +281,9 @@ impl Replica {
         let calls = flight.jobs.iter().zip(answers).filter_map(call).collect();
         let decision = Some(Decision { term, voters: None, calls, is_awaited_everywhere });
         let quotes = quotes::find(&flight.jobs, &effects);
+        if !effects.is_empty() {
+            self.state.speculation.open.push_back((flight.sent_at, Executed { stream, term, number }));
+        }
         self.state.election.propose(
             Entry { origin: stream, number, micros, shard, seen, decision, effects },
             &self.state.log,

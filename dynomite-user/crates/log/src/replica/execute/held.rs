@@ -9,6 +9,7 @@ use super::job::Job;
 use crate::base::coverage::Branch;
 use crate::base::rules::{Rule, invariant};
 use crate::consensus::election::Demand;
+use crate::consensus::speculation::OpenBatches;
 use crate::context::{Context, Event};
 use crate::datastore::batch::each_request;
 use crate::datastore::request::names_its_keys;
@@ -202,6 +203,28 @@ enum Fate {
 }
 
 impl Replica {
+    /// Forgets the batches whose fate is known.
+    #[inline]
+    pub fn settle_batches(&mut self, cx: &mut Context) {
+        while let Some(&(_, decision)) = self.state.speculation.open.front() {
+            let fate = fate_of(&self.state, decision);
+            if fate == Fate::Open && decision.number > self.state.log.logged().get(decision.stream) {
+                return;
+            }
+            cx.out.has_rollback |= fate == Fate::Void;
+            self.state.speculation.open.pop_front();
+        }
+    }
+
+    #[inline]
+    pub fn add_open_batches(&self, all: &mut OpenBatches) {
+        let answered = &self.state.speculation.open;
+        answered.front().into_iter().chain(answered.back()).for_each(|(sent_at, _)| all.add(*sent_at, true));
+        if let Some(flight) = self.session.flight().filter(|flight| flight.decides() && flight.has_writes) {
+            all.add(flight.sent_at, false);
+        }
+    }
+
     pub fn demand(&self, now: Moment) -> Demand {
         let is_met = |held: &Held| held.is_delivered || held.decision.is_none() && held.round.is_none();
         match self.state.election.led_term().is_some() && self.has_steady_load(now) {

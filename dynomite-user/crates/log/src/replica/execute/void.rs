@@ -50,6 +50,7 @@ impl Replica {
         if let Some(flight) = self.session.flight_mut() {
             flight.is_overtaken = true;
         }
+        cx.out.has_rollback |= !effects.is_empty();
         for effect in Effects::of(effects) {
             match effect.head.kind {
                 Kind::Flush => self.require_full_resync(ResyncCause::RolledBackFlush, cx),

@@ -65,9 +65,7 @@ impl Replica {
         if !archive.ancestors.all().is_empty() && !archive.needs_ancestors(&retained, &self.state.applied) {
             self.files.begin_soon();
         }
-        let has_archive = cx.settings.host.is_none();
-        let is_large =
-            self.state.log.memory() > cx.bytes_max / 2 || has_archive && self.state.log.memory() > RETAINED_BYTES_MAX;
+        let is_large = self.state.log.memory() > RETAINED_BYTES_MAX.min(cx.bytes_max / 2);
         let retention = if is_large { Duration::ZERO } else { cx.settings.retention };
         let is_due = |one: &Checkpoint| cx.now.since(one.at) >= retention && self.state.applied.includes(&one.anywhere);
         if let Some(at) = self.checkpoints.iter().rposition(is_due)

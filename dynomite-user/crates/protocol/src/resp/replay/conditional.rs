@@ -13,7 +13,7 @@ pub(super) fn has_condition(request: &Request<'_>) -> bool {
     }
 }
 
-fn has_option(request: &Request<'_>, option: &[u8]) -> bool {
+pub(super) fn has_option(request: &Request<'_>, option: &[u8]) -> bool {
     request.arguments().skip(3).any(|word| word.eq_ignore_ascii_case(option))
 }
 
@@ -41,7 +41,7 @@ pub(super) fn replay(request: &Request<'_>, reply: &[u8], out: &mut Vec<u8>) -> 
 }
 
 /// Returns true if SET has written, according to its reply. With GET that is the old value.
-fn has_set(request: &Request<'_>, reply: &[u8]) -> bool {
+pub(super) fn has_set(request: &Request<'_>, reply: &[u8]) -> bool {
     let is_null = matches!(reply, b"$-1\r\n" | b"*-1\r\n" | b"_\r\n");
     match has_option(request, b"get") {
         true => is_null == has_option(request, b"nx"),

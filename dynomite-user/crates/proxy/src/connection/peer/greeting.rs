@@ -61,8 +61,14 @@ impl<T: Transport> PeerLink<T> {
     pub(crate) fn send_hello(&mut self, hello: &[u8], is_accepted: bool, pool: &mut Pool) {
         if is_accepted {
             self.handshake = HandshakeStage::Accepted;
+            // The peer may take no request before this message, so it overtakes those that wait.
+            let end = if let LinkPhase::Greeting { end, .. } = self.phase { end } else { self.pushed };
+            let unsent = self.link.outbox.bytes().to_vec();
+            let (greeting, waiting) = unsent.split_at(unsent.len().saturating_sub((self.pushed - end) as usize));
+            self.link.outbox.clear(pool);
+            [greeting, hello, waiting].into_iter().for_each(|bytes| self.link.queue(bytes, pool));
+            self.queue.iter_mut().filter(|one| one.end > end).for_each(|one| one.end += hello.len() as u64);
             self.pushed += hello.len() as u64;
-            self.link.queue(hello, pool);
         } else {
             self.handshake = HandshakeStage::Refused;
             self.link.write_last(hello);

@@ -202,6 +202,7 @@ impl<H: Host> Worker<H> {
         }
         let id = ClientId(index as u32);
         let Some(mut decoder) = client.decoder.take() else { return 0 };
+        self.coordinator.follow_default_level(id);
         let outstanding = self.coordinator.outstanding(id);
         client.is_quiet = outstanding == 0;
         let queued = self.coordinator.transaction_bytes(id);

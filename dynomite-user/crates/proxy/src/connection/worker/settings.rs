@@ -25,6 +25,10 @@ pub struct WorkerSettings {
     pub peers_in_max: usize,
     /// Only members may connect as peers, unless they have a certificate.
     pub only_members: bool,
+    /// A peer without a certificate needs a member's address or the password.
+    pub peers_need_secret: bool,
+    /// The datastore itself asks a replica for the password.
+    pub datastore_checks_replicas: bool,
     /// If more clients than this send requests at the same time, the daemon answers requests that the kernel could
     /// answer.
     pub busy_clients_max: usize,

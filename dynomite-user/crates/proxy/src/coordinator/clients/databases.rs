@@ -13,7 +13,7 @@ use crate::coordinator::plan::route::Origin;
 use crate::coordinator::{Admission, ClientId, Coordinator, Effects};
 
 const NOT_PERMITTED: &str = "NOPERM No permissions to access database";
-const SPARED: &str = ", because the others had keys before the log and `databases` is not set";
+const SPARED: &str = ", because `databases` is not set";
 const NEEDS_LOG: &str =
     "ERR Dynomite: plain replication serves only database 0; `dynomite admin status` says why the log is not used";
 

@@ -380,6 +380,11 @@ impl Coordinator {
         self.has_log() && state.levels.read != ConsistencyLevel::DcOne
     }
 
+    pub(crate) fn blocks_at_quorum(&self, client: ClientId) -> bool {
+        let state = self.clients.get(client.0 as usize).and_then(Option::as_ref);
+        self.is_blocked(client) && state.is_some_and(|state| self.reads_by_leader(state))
+    }
+
     pub(crate) fn write_level_for_log(&self, client: ClientId) -> Level {
         let state = self.clients.get(client.0 as usize).and_then(Option::as_ref);
         state.map_or(Level::One, |state| level_of(state.levels.write, Kind::Write))

@@ -201,6 +201,7 @@ impl Coordinator {
         };
         let comparison = match context.executed {
             _ if request.command.is_transaction() => Comparison::Alike(transaction::have_executed),
+            Some(executed) if executed.needs_consent => Comparison::Whole,
             Some(_) if request.protocol == Protocol::Memcache => Comparison::Alike(are_alike),
             Some(_) => Comparison::Counts,
             None => per_element::comparison_of(request.command),

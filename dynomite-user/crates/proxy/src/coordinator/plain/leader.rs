@@ -25,6 +25,7 @@ use smallvec::SmallVec;
 use crate::coordinator::clients::client_mut;
 use crate::coordinator::dispatch::RequestContext;
 use crate::coordinator::effects::{ClientId, Effects};
+use crate::coordinator::plain::locks::{CONSENT, Consent};
 use crate::coordinator::plain::missed;
 use crate::coordinator::plan::route::{Need, Origin, Plan, Target, TargetRole};
 use crate::coordinator::plan::suspects::Standing;
@@ -38,19 +39,20 @@ use crate::coordinator::{Coordinator, CoordinatorSettings};
 /// A command that was sent to its leader, or then to the other replicas.
 pub(crate) struct LeaderRequest {
     frame: Vec<u8>,
-    client: ClientId,
-    level: ConsistencyLevel,
+    pub(super) client: ClientId,
+    pub(super) level: ConsistencyLevel,
     /// Possible leaders. The next one is used if nothing could be sent to the previous one.
     candidates: SmallVec<Target, 4>,
     tried: usize,
     /// The leader's reply, which the client gets.
     reply: Vec<u8>,
     /// Replicas that have not answered, but may execute the command yet. They do not get its effects as well.
-    in_doubt: SmallVec<PeerId, 2>,
+    pub(super) in_doubt: SmallVec<PeerId, 2>,
     /// The client waits until there is something for it: see `clients::blocking`.
     is_blocking: bool,
     /// That command was sent as a transaction, in which it does not block: see `wait_at`.
     pub is_transaction: bool,
+    pub(super) consent: Option<Consent>,
 }
 
 impl LeaderRequest {
@@ -74,7 +76,13 @@ impl LeaderRequest {
             in_doubt: SmallVec::new(),
             is_blocking: false,
             is_transaction: false,
+            consent: None,
         }
+    }
+
+    /// Returns the replica that was asked last.
+    pub(super) fn leader(&self) -> Target {
+        self.candidates[self.tried - 1]
     }
 
     pub fn blocking(self) -> LeaderRequest {
@@ -120,6 +128,8 @@ pub(crate) struct Executed<'a> {
     pub vote: &'a [u8],
     /// Replicas that may have executed it, too. They do not get it again, and do not count for the consistency level.
     pub in_doubt: &'a [PeerId],
+    /// The others get the same command, and a quorum must give the same reply: see `locks`.
+    pub needs_consent: bool,
 }
 
 impl Executed<'_> {
@@ -129,7 +139,12 @@ impl Executed<'_> {
             u8::try_from(plan.targets.iter().position(is_there)?).ok()
         };
         let in_doubt = self.in_doubt.iter().filter_map(|peer| number(*peer)).collect();
-        Some(PriorExecution { by: number(self.by)?, vote: self.vote.to_vec(), in_doubt })
+        Some(PriorExecution {
+            by: number(self.by)?,
+            vote: self.vote.to_vec(),
+            in_doubt,
+            needs_consent: self.needs_consent,
+        })
     }
 }
 
@@ -235,6 +250,9 @@ impl Coordinator {
         now: Moment,
         effects: &mut impl Effects,
     ) {
+        if number == CONSENT {
+            return self.on_consent(parent, reply, now, effects);
+        }
         let Some(led) = led_mut(&mut self.flight.tickets, parent) else { return };
         if number != FIRST {
             let leaders = std::mem::take(&mut led.reply);
@@ -256,7 +274,7 @@ impl Coordinator {
         if is_refused && led.tried < led.candidates.len() {
             let is_once = decoded(&led.frame, &mut Decoder::default()).is_some_and(|request| replay::is_once(&request));
             if is_once && is_silent {
-                led.in_doubt.push(led.candidates[led.tried - 1].peer);
+                led.in_doubt.push(led.leader().peer);
             }
             return self.ask_leader(parent, now, effects);
         }
@@ -285,9 +303,20 @@ impl Coordinator {
             return self.ask_leader(parent, now, effects);
         }
         let Some(led) = led_mut(&mut self.flight.tickets, parent) else { return };
+        let has_lock = |request: Request<'_>| !reply.is_error && replay::has_taken_lock(&request, reply.frame);
+        if led.level != ConsistencyLevel::DcOne && decoded(&led.frame, &mut Decoder::default()).is_some_and(has_lock) {
+            led.consent = Some(Consent::new(reply.frame, now));
+            return self.ask_for_consent(parent, now, effects);
+        }
+        self.pass_on_effect(parent, reply, now, effects);
+    }
+
+    /// Gives the other replicas the effect of the leader's reply, unless they have had the request itself, and answers the client.
+    pub(super) fn pass_on_effect(&mut self, parent: Ticket, reply: Reply<'_>, now: Moment, effects: &mut impl Effects) {
+        let Some(led) = led_mut(&mut self.flight.tickets, parent) else { return };
         let (client, level, mut frame, mut decoder) = (led.client, led.level, self.buffers.empty(), Decoder::default());
         let Some(request) = decoded(&led.frame, &mut decoder) else { return };
-        let has_effect = !reply.is_error || replay::is_script(&request);
+        let has_effect = led.consent.is_none() && (!reply.is_error || replay::is_script(&request));
         let datacenters = self.topology.datacenters().len();
         let vote = if has_effect { replay::replay_among(datacenters, &request, reply.frame, &mut frame) } else { None };
         let answer = results::answer(&request, reply.frame);
@@ -295,7 +324,7 @@ impl Coordinator {
         let answered = AtLeader::of(&request, &self.settings);
         let is_executed = request.command.is_transaction() && transaction::is_executed(reply.frame);
         let messages = if is_executed { transaction::messages(&led.frame) } else { Vec::new() };
-        let leader = led.candidates[led.tried - 1].peer;
+        let leader = led.leader().peer;
         if let Some(vote) = &vote {
             led.reply.extend_from_slice(reply.frame);
             self.replay(parent, &frame, vote, now, effects);
@@ -318,13 +347,16 @@ impl Coordinator {
     /// Sends every other replica a command with the same effect. `vote` is the reply that the leader would give to it.
     fn replay(&mut self, parent: Ticket, frame: &[u8], vote: &[u8], now: Moment, effects: &mut impl Effects) {
         let Some(led) = led_mut(&mut self.flight.tickets, parent) else { return };
-        let (client, level, leader) = (led.client, led.level, led.candidates[led.tried - 1].peer);
+        let (client, level, leader) = (led.client, led.level, led.leader().peer);
         let (in_doubt, mut decoder) = (led.in_doubt.clone(), Decoder::default());
         let Some(request) = decoded(frame, &mut decoder) else { return };
         // Where one reply is sufficient, the client already has it.
         let parent = (level != ConsistencyLevel::DcOne).then_some(parent);
         let context = self.fragment_context(parent, FIRST as usize + 1, client, level);
-        let context = RequestContext { executed: Some(Executed { by: leader, vote, in_doubt: &in_doubt }), ..context };
+        let context = RequestContext {
+            executed: Some(Executed { by: leader, vote, in_doubt: &in_doubt, needs_consent: false }),
+            ..context
+        };
         let token = self.routing_token(&request);
         let plan = self.plan(&request, token, level, Origin::Client, effects);
         if plan.targets.iter().all(|target| target.peer == leader) {
@@ -417,7 +449,8 @@ mod tests {
             }
             let mut client = Dialogue::new(THREE, level);
             client.ask("set foo v nx px 9");
-            assert!(client.answer(0, "+OK").starts_with("SET foo v px 9 | 1:SET foo v px 9"));
+            let passed = if level == ConsistencyLevel::DcOne { "SET foo v px 9" } else { "set foo v nx px 9" };
+            assert!(client.answer(0, "+OK").starts_with(&format!("{passed} | 1:{passed}")));
             let mut client = Dialogue::new(THREE, level);
             client.ask("set foo w nx");
             assert_eq!(client.answer(0, "$-1"), "=$-1");

@@ -8,6 +8,7 @@ pub(crate) mod exact;
 pub(crate) mod forwarders;
 pub(crate) mod lagging;
 pub(crate) mod leader;
+pub(crate) mod locks;
 pub(crate) mod missed;
 pub(crate) mod paused;
 pub(crate) mod peer_calls;

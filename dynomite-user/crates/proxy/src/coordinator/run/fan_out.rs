@@ -17,6 +17,7 @@ use crate::coordinator::effects::{Ask, Dialect, Effects, Leg, Outgoing, SendErro
 use crate::coordinator::plain::compat::FrameForC;
 use crate::coordinator::plain::early::RemovalCheck;
 use crate::coordinator::plain::lagging::WriteLag;
+use crate::coordinator::plain::locks::Refusals;
 use crate::coordinator::plain::missed::{self, Applied};
 use crate::coordinator::plain::repeat::Repeats;
 use crate::coordinator::plan::route::{self, TargetRole};
@@ -45,6 +46,7 @@ pub(crate) struct FanOut {
     executed: Option<PriorExecution>,
     /// A leader has accepted the write.
     is_replayed: bool,
+    refusals: Option<Box<Refusals>>,
     applied: Applied,
     /// So many replicas could not be asked that a write will be refused.
     lacks_quorum: bool,
@@ -105,6 +107,7 @@ impl FanOut {
         level: ConsistencyLevel,
         executed: Option<PriorExecution>,
     ) -> FanOut {
+        let replayed = executed.as_ref().filter(|prior| !prior.needs_consent);
         FanOut {
             gather,
             held: None,
@@ -116,8 +119,9 @@ impl FanOut {
             level,
             schedule: Schedule::default(),
             is_quick: false,
-            finds: executed.as_ref().map_or_else(RemovalCheck::default, |prior| RemovalCheck::of(&prior.vote)),
-            is_replayed: executed.is_some(),
+            finds: replayed.map_or_else(RemovalCheck::default, |prior| RemovalCheck::of(&prior.vote)),
+            is_replayed: replayed.is_some(),
+            refusals: executed.as_ref().filter(|prior| prior.needs_consent).map(|prior| Refusals::new(&prior.vote)),
             executed,
             applied: Applied::default(),
             lacks_quorum: false,
@@ -137,6 +141,7 @@ impl FanOut {
             for_c: std::mem::take(&mut self.for_c),
             enveloped: SmallVec::new(),
             executed: None,
+            refusals: None,
             applied: Applied::default(),
             lacks_quorum: false,
             finds: RemovalCheck::default(),
@@ -258,6 +263,9 @@ impl FanOut {
             }
             None => {
                 self.finds.on_reply(plan.targets.get(usize::from(number)), reply);
+                if let Some(refusals) = &mut self.refusals {
+                    refusals.on_reply((plan, &self.frame), number, reply, stats, effects);
+                }
                 let mut applied = std::mem::take(&mut self.applied);
                 // Another datacenter keeps the item of its own `add`. Copies in both directions would lose increments.
                 let differs_from_leader =
@@ -282,6 +290,8 @@ pub(crate) struct PriorExecution {
     pub by: u8,
     pub vote: Vec<u8>,
     pub in_doubt: SmallVec<u8, 2>,
+    /// The others get the command itself, and not its effect.
+    pub needs_consent: bool,
 }
 
 /// Only targets whose reply counts are numbered. Further copies have this number.

@@ -491,7 +491,9 @@ impl Gather {
             && !can_agree
         {
             let is_there = count.numbers >= quorum;
-            return if is_there { DatacenterResult::Won { kept, agreed: true } } else { DatacenterResult::Pending };
+            let result =
+                if is_there { DatacenterResult::Won { kept, agreed: true } } else { DatacenterResult::Pending };
+            return self.unless_all_answer(&count).unwrap_or(result);
         }
         match self.plan.need {
             // An error on which the replicas may still agree is preferred to our own error.

@@ -69,26 +69,42 @@ local function dyno_owners(rule, declared)
     end
     return own[key] or string.sub(rule, 1, 1) == 'c'
   end
-  -- A listing is complete only if the start of its pattern decides the owner of all keys that match.
+  -- A pattern is safe only if its start decides the owner of all keys that match.
+  local function may_match(start, is_whole)
+    if not groups then read_rule() end
+    if is_whole or group_of(start .. '*') == group_of(start) then return is_allowed(start) end
+    suspect('@LISTING@' .. start)
+    return string.sub(rule, 1, 1) == 'c'
+  end
   local function may_list(name, ...)
     local words, pattern = {...}, string.lower(name) == 'keys' and ... or '*'
     for at = 2, #words - 1, 2 do
       if string.lower(tostring(words[at])) == 'match' then pattern = words[at + 1] end
     end
-    if not groups then read_rule() end
     local start = string.match(tostring(pattern), '^[^*?[\\]*')
-    if start == pattern or group_of(start .. '*') == group_of(start) then return is_allowed(start) end
-    suspect('@LISTING@' .. start)
-    return string.sub(rule, 1, 1) == 'c'
+    return may_match(start, start == pattern)
+  end
+  -- SORT reads no key for a pattern without a star.
+  local function may_sort(...)
+    local words, at, may = {...}, 1, true
+    while at < #words do
+      local option = string.lower(tostring(words[at]))
+      local has_pattern = option == 'by' or option == 'get'
+      local start = has_pattern and string.match(tostring(words[at + 1]), '^(.-)%*')
+      may = (not start or may_match(start)) and may
+      at = at + ((has_pattern or option == 'store') and 2 or 1)
+    end
+    return may
   end
   local function check(name, key, ...)
     if type(name) ~= 'string' then return end
     if not kinds[name] then
       local word = ' ' .. string.lower(name) .. ' '
-      kinds[name] = string.find(' keys scan dbsize flushdb ', word, 1, true) and 3
+      kinds[name] = string.find(' keys scan dbsize flushdb ', word, 1, true) and 3 or string.find(' sort sort_ro ', word, 1, true) and 4
         or string.find('@KEYLESS@', word, 1, true) and 0 or string.find('@SEVERAL_KEYS@', word, 1, true) and 2 or 1
     end
     if kinds[name] == 3 then return not may_list(name, key, ...) and {err = 'ERR @NOT_LOCAL@ @ALL_KEYS@'} end
+    if kinds[name] == 4 and not may_sort(...) then return {err = 'ERR @NOT_LOCAL@ @SOME_KEYS@'} end
     if key == nil or own[key] and select('#', ...) == 0 then return end
     if kinds[name] == 0 or kinds[name] == 1 and own[key] then return end
     -- An unknown command may begin with another word than a key.

@@ -1,5 +1,6 @@
 //! The keys of other shards that scripts use without declaring them. Such a key is read and written at the wrong datastore.
-//! KEYS, SCAN, DBSIZE and FLUSHDB count as uses of such keys, because they cover only one datastore.
+//! KEYS, SCAN, DBSIZE and FLUSHDB count as uses of such keys, because they cover only one datastore. So do the
+//! patterns of SORT.
 //! Owns: the rule for `owners.lua`, and the count of what that has found.
 //!
 //! The rule is a letter, the shard's ranges, a semicolon, and then the hash tag and the prefixes, each behind its length and a

@@ -12,12 +12,15 @@
 //! - Other replies only show whether something was there (`HSET`, `DEL`). Then a majority is as good, and quicker when the leader is slow:
 //!   one of two clients that delete a key gets 1 from most replicas, the other one does not. The leader decides only if there is
 //!   no majority.
+//! - Nodes that reach different replicas choose different leaders. So at the safe levels a reply that no quorum shares counts only
+//!   if every replica has answered.
 //! - If the leader fails, the next candidate's reply is taken. A number may be given out twice at that moment.
 
 use smallvec::SmallVec;
 
 use super::count::VoteCount;
 use super::{Comparison, DatacenterResult, Gather, Vote};
+use crate::coordinator::plan::route::Need;
 
 #[derive(Clone, Debug, Default)]
 pub struct Leaders {
@@ -39,6 +42,12 @@ impl Gather {
         self.leaders.is_awaited && datacenter == 0 && depends
     }
 
+    /// Returns the result instead of a reply that fewer than a quorum have given, if that reply must not count now.
+    pub(super) fn unless_all_answer(&self, count: &VoteCount) -> Option<DatacenterResult> {
+        let is_unsafe = self.plan.need == Need::SafeQuorum && count.good < count.racks;
+        is_unsafe.then_some(if count.pending > 0 { DatacenterResult::Pending } else { DatacenterResult::Lost })
+    }
+
     /// Returns the result of a datacenter without a majority for one reply. `None`: too few replicas have executed the write.
     pub(super) fn by_leader(&self, datacenter: u8, count: &VoteCount) -> Option<DatacenterResult> {
         let (quorum, may_agree) = (count.quorum(), count.pending > 0 && count.most + count.pending >= count.quorum());
@@ -55,7 +64,9 @@ impl Gather {
         for vote in leaders.filter_map(|number| self.votes.get(usize::from(*number))) {
             match *vote {
                 Vote::Answered(kept) if !self.kept[usize::from(kept)].is_error => {
-                    return Some(DatacenterResult::Won { kept, agreed: true });
+                    let is_shared = self.votes.iter().filter(|vote| **vote == Vote::Answered(kept)).count() >= quorum;
+                    let objection = self.unless_all_answer(count).filter(|_| !is_shared);
+                    return objection.or(Some(DatacenterResult::Won { kept, agreed: true }));
                 }
                 Vote::Waiting => return Some(DatacenterResult::Pending),
                 _ => {}

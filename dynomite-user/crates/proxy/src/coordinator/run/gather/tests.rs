@@ -129,19 +129,22 @@ fn numbers_agree_where_they_only_count() {
     check("dc_safe_quorum r1=:1 r2=:0", "won :1");
     check("dc_safe_quorum r1=:1 r2=:0 r3=:0", "won :0");
     check("dc_safe_quorum r1=:1 r2=:0 r3=:2", "won :1");
-    check("dc_safe_quorum r1=:1 r2=!ERR r3=:0", "won :1");
+    check("dc_safe_quorum r1=:1 r2=!ERR r3=:0", "lost");
     check("dc_safe_quorum r1=:1 r2=!ERR r3=!ERR", "won -ERR");
     check("dc_safe_quorum r1=:1 r2=!ERR r3=-", "lost");
     check("dc_safe_quorum r1=:1 r2=*2_$1_O_$1_9", "lost");
-    check("dc_safe_quorum r1=:1 r2=:0 r3=-", "won :1");
+    check("dc_safe_quorum r1=:1 r2=:0 r3=-", "lost");
+    check("dc_quorum r1=:1 r2=:0 r3=-", "won :1");
     check("dc_safe_quorum r1=:1 r2=:1 x1=:1 x2=:0", "won :1");
 }
 
 /// The leader is r2, then r1.
 #[test]
 fn replicas_that_count_differently_have_all_executed_the_write() {
+    // `expected` has two results if the safe level has another one.
     let check = |is_awaited: bool, script: &str, expected: &str| {
-        for level in [Need::Quorum, Need::SafeQuorum] {
+        let (usual, safe) = expected.split_once(" / ").unwrap_or((expected, expected));
+        for (level, expected) in [(Need::Quorum, usual), (Need::SafeQuorum, safe)] {
             let words: Vec<_> = script.split_whitespace().collect();
             let (mut scene, events) = scene(level, &words);
             scene.gather = scene.gather.with_leaders(Leaders { numbers: SmallVec::from([1, 0]), is_awaited });
@@ -156,9 +159,9 @@ fn replicas_that_count_differently_have_all_executed_the_write() {
     check(true, "r1=:5 r2=:6 r3=:7", "won :6");
     check(true, "r1=:5 r3=:5 r2=:6", "won :6");
     check(true, "r1=:5 r3=:5 r2=-", "won :5");
-    check(true, "r1 r2 r3 : r3=:4 r1=:5 deadline", "won :5");
+    check(true, "r1 r2 r3 : r3=:4 r1=:5 deadline", "won :5 / lost");
     check(true, "r1=:5 r2=- r3=-", "lost");
-    check(true, "r1=:5 r2=!WRONGTYPE r3=:6", "won :5");
+    check(true, "r1=:5 r2=!WRONGTYPE r3=:6", "won :5 / lost");
     check(true, "r1=!WRONGTYPE r3=!WRONGTYPE", "won -WRONGTYPE");
     check(true, "r1=+OK r3=+OK r2=+OK", "won +OK");
     check(true, "r1=:5 r2=:6 x1=:7 x2=:8", "won :6");
@@ -166,7 +169,7 @@ fn replicas_that_count_differently_have_all_executed_the_write() {
     check(false, "r1=:0 r3=:0 r2=:1", "won :0, differs");
     check(false, "r1=:0 r2=:1", "won :1");
     check(false, "r1=:0 r2=:1 r3=:2", "won :1");
-    check(false, "r1=:0 r2=- r3=:2", "won :0");
+    check(false, "r1=:0 r2=- r3=:2", "won :0 / lost");
 }
 
 #[test]
