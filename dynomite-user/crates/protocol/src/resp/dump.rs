@@ -28,6 +28,8 @@ impl Format {
     const REDIS_7_4: Format = Format(12);
     const REDIS_8_6: Format = Format(13);
     const REDIS_8_8: Format = Format(14);
+    const REDIS_8_10: Format = Format(15);
+    const REDIS_8_12: Format = Format(17);
     const VALKEY_9: Format = Format(80);
 
     /// Returns the latest known format that a datastore reads. `None`: it is older than Redis 7.0.
@@ -40,7 +42,9 @@ impl Format {
             (_, 7, ..2) => Format::REDIS_7_0,
             (_, 7, _) | (_, 8, ..6) => Format::REDIS_7_4,
             (_, 8, 6 | 7) => Format::REDIS_8_6,
-            _ => Format::REDIS_8_8,
+            (_, 8, 8 | 9) => Format::REDIS_8_8,
+            (_, 8, 10 | 11) => Format::REDIS_8_10,
+            _ => Format::REDIS_8_12,
         })
     }
 
@@ -154,6 +158,36 @@ mod tests {
         assert_eq!(*portable(b"P\x00\x92\xb1\x95\xd1\x91-\xc5."), *b"\n\x00]\x9b\\@\x0f\x7f\xa2\xda");
     }
 
+    fn dump_of(value: &[u8], format: Format) -> Vec<u8> {
+        let checked = [value, &format.0.to_le_bytes()].concat();
+        [&checked[..], &crc64(&checked).to_le_bytes()].concat()
+    }
+
+    #[test]
+    fn redis_8_8_reads_the_streams_and_arrays_of_later_versions() {
+        let reader = Format::of(false, "8.8.0");
+        for (kind, oldest) in [(26, Format::REDIS_8_6), (27, Format::REDIS_8_8), (28, Format::REDIS_8_8)] {
+            for writer in ["8.10.1", "8.12.2"].map(|version| Format::of(false, version).unwrap()) {
+                assert_eq!(*readable_by(&dump_of(&[kind, 1, 2], writer), reader), dump_of(&[kind, 1, 2], oldest));
+            }
+        }
+    }
+
+    #[test]
+    fn a_hash_with_a_template_becomes_an_ordinary_one() {
+        let plain = dump_of(b"\x04\x02\x01a\x01x\x01b\x01y", Format::REDIS_7_0);
+        let names = b"\x00\x0dheader\x81a\x02\x81b\x02\xff";
+        for value in [
+            &b"\x1f\x01\x02\x01a\x01b\x01x\x01y"[..],
+            &[b"\x1f", &names[..], b"\x01x\x01y"].concat(),
+            &[b"\x1d", &names[..], b"\x0fheader\x07\x01\x81x\x02\x81y\x02\xff"].concat(),
+        ] {
+            let dump = dump_of(value, Format::REDIS_8_12);
+            assert_eq!(*readable_by(&dump, Some(Format::REDIS_8_8)), plain);
+            assert_eq!(*readable_by(&dump, Some(Format::REDIS_8_12)), dump);
+        }
+    }
+
     #[test]
     fn a_later_type_keeps_its_version() {
         for dump in [&b"\x16value P\x00checksum"[..], b"short"] {
@@ -164,7 +198,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn a_damaged_dump_is_not_converted(
-            kind in 15_u8..28,
+            kind in 15_u8..36,
             value in proptest::collection::vec(proptest::prop_oneof![0_u8..8, 0_u8..], 0..60),
             version in proptest::sample::select(&[14_u8, 80][..]),
         ) {

@@ -16,6 +16,10 @@ pub const STREAM_NACK: u8 = 27;
 const VALKEY_HASH: u8 = 22;
 const REDIS_HASH: u8 = 24;
 pub const REDIS_HASH_LISTPACK: u8 = 25;
+const ARRAY: u8 = 28;
+/// Hashes that share the names of their fields with others, from Redis 8.10 on.
+const TEMPLATE_LISTPACK: u8 = 29;
+const TEMPLATE: u8 = 31;
 
 const ID_BYTES: u64 = 16;
 pub const TIME_BYTES: u64 = 8;
@@ -32,6 +36,9 @@ pub fn oldest_format(kind: u8, writer: Format) -> Format {
         ..=STREAM | LIBRARY => Format::REDIS_7_0,
         SET_LISTPACK | STREAM_ACTIVE => Format::REDIS_7_2,
         REDIS_HASH | REDIS_HASH_LISTPACK if !writer.is_valkey() => Format::REDIS_7_4,
+        STREAM_IDMP if !writer.is_valkey() => Format::REDIS_8_6,
+        STREAM_NACK | ARRAY if !writer.is_valkey() => Format::REDIS_8_8,
+        VALKEY_HASH if writer.is_valkey() => Format::VALKEY_9,
         _ => writer,
     };
     oldest.min(writer)
@@ -49,6 +56,9 @@ pub fn convert(value: &[u8], writer: Format, reader: Format) -> Option<Vec<u8>> 
         }
         (STREAM_ACTIVE, _) | (STREAM_IDMP | STREAM_NACK, false) => stream(kind, rest, reader),
         (VALKEY_HASH, true) | (REDIS_HASH | REDIS_HASH_LISTPACK, false) => hash(&fields(kind, rest)?, reader),
+        (TEMPLATE_LISTPACK | TEMPLATE, false) if writer >= Format::REDIS_8_10 => {
+            hash(&template_fields(kind, rest)?, reader)
+        }
         _ => None,
     }
 }
@@ -102,6 +112,17 @@ fn fields(kind: u8, mut rest: Reader<'_>) -> Option<Vec<Field>> {
         Some((name.clone(), value.clone(), positive(str::from_utf8(time).ok()?.parse().ok()?)))
     };
     rest.listpack()?.as_chunks().0.iter().map(field).collect()
+}
+
+fn template_fields(kind: u8, mut rest: Reader<'_>) -> Option<Vec<Field>> {
+    let names = if rest.number()? == 0 { rest.listpack()? } else { rest.each(Reader::string)? };
+    let values = match kind {
+        // The number of the template precedes the values.
+        TEMPLATE_LISTPACK => rest.listpack()?.get(1..)?.to_vec(),
+        _ => names.iter().map(|_| rest.string()).collect::<Option<_>>()?,
+    };
+    (names.len() == values.len())
+        .then(|| names.into_iter().zip(values).map(|(name, value)| (name, value, None)).collect())
 }
 
 fn hash(fields: &[Field], reader: Format) -> Option<Vec<u8>> {
