@@ -12,6 +12,8 @@ use crate::model::effect::{Head, ITEM_FORMAT, Kind};
 pub const OWN_KEYS: &[u8] = b"dyn_o_mite:log:";
 /// memcached takes more seconds than this for a time since 1970.
 const RELATIVE_SECONDS_MAX: u64 = 30 * 24 * 3600;
+/// A longer time to live is a negative one that has wrapped around.
+const WRAPPED_SECONDS: u64 = u32::MAX as u64 - RELATIVE_SECONDS_MAX;
 /// The low bits of a token tell the processes apart.
 const PROCESS_BITS: u32 = 10;
 
@@ -91,7 +93,7 @@ impl<'a> Item<'a> {
         Head { deadline, ..Head::of(Kind::Overwrite) }.write(&command, effects);
     }
 
-    /// Appends the commands that store the item, and returns their number. `expiry` is a result of `expiry_of`.
+    /// Appends the commands that store the item, and returns their number. `expiry` is a result of `Times::expiry_of`.
     pub fn write_put(&self, key: &[u8], expiry: u64, out: &mut Vec<u8>) -> usize {
         if self.is_won && !self.is_stale && self.data.is_empty() && self.flags == 0 {
             // Only this way makes a won item that never expires.
@@ -133,7 +135,7 @@ impl<'a> Fetched<'a> {
             data: reply[head..].strip_suffix(b"\r\n").unwrap_or_default(),
         };
         // The time of an item that has just expired wraps around.
-        let seconds = flag(b't').and_then(unsigned).map(|seconds| if seconds >> 31 > 0 { 0 } else { seconds });
+        let seconds = flag(b't').and_then(unsigned).map(|seconds| if seconds > WRAPPED_SECONDS { 0 } else { seconds });
         Some(Fetched { item, seconds, has_won: flag(b'W').is_some() })
     }
 }
@@ -188,28 +190,40 @@ pub fn write_invalidation(key: &[u8], token: u64, out: &mut Vec<u8>) {
     write_meta("md", key, &format!(" I C{token} E{token}"), out);
 }
 
-/// Reads the time of a request as memcached does, which keeps 32 bits.
-pub fn seconds_of(word: &[u8]) -> i32 {
-    signed(word).unwrap_or(0) as i32
+/// The times that a memcached takes. Before version 1.6.47 it keeps 32 bits of them, so they end in 2038.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Times {
+    #[default]
+    Narrow,
+    Wide,
+}
+
+impl Times {
+    /// Reads the time of a request as this memcached does. The result fits a deadline in milliseconds.
+    pub fn seconds_of(self, word: &[u8]) -> i64 {
+        let seconds = signed(word).unwrap_or(0);
+        if self == Times::Wide { seconds.min(i64::MAX / 1000) } else { (seconds as i32).into() }
+    }
+
+    /// Returns the time that memcached takes for a deadline. `None`: the deadline is less than half a second away.
+    pub fn expiry_of(self, deadline: Option<u64>, now: u64) -> Option<u64> {
+        let Some(deadline) = deadline else { return Some(0) };
+        match deadline.saturating_sub(now).saturating_add(500) / 1000 {
+            0 => None,
+            seconds @ ..=RELATIVE_SECONDS_MAX => Some(seconds),
+            _ if self == Times::Wide => Some(deadline / 1000),
+            _ => Some((deadline / 1000).min(i32::MAX as u64)),
+        }
+    }
 }
 
 /// Returns the deadline that the time of a request stands for.
-pub fn deadline_of(seconds: i32, now: u64) -> Option<u64> {
+pub fn deadline_of(seconds: i64, now: u64) -> Option<u64> {
     match u64::try_from(seconds) {
         Ok(0) => None,
         Ok(seconds @ ..=RELATIVE_SECONDS_MAX) => Some(now + 1000 * seconds),
         Ok(seconds) => Some(1000 * seconds),
         Err(_) => Some(now),
-    }
-}
-
-/// Returns the time that memcached takes for a deadline. `None`: the deadline is less than half a second away.
-pub fn expiry_of(deadline: Option<u64>, now: u64) -> Option<u64> {
-    let Some(deadline) = deadline else { return Some(0) };
-    match deadline.saturating_sub(now).saturating_add(500) / 1000 {
-        0 => None,
-        seconds @ ..=RELATIVE_SECONDS_MAX => Some(seconds),
-        _ => Some((deadline / 1000).min(i32::MAX as u64)),
     }
 }
 
@@ -235,13 +249,24 @@ mod tests {
 
     #[test]
     fn a_replica_gets_the_time_that_the_client_has_given() {
-        for seconds in [0, 1, 60, 2_592_000, 1_900_000_000, i32::MAX] {
+        let expiry_of = |deadline, now| Times::Narrow.expiry_of(deadline, now);
+        for seconds in [0, 1, 60, 2_592_000, 1_900_000_000, i32::MAX.into()] {
             for now in [NOW - 400, NOW, NOW + 400] {
                 assert_eq!(expiry_of(deadline_of(seconds, NOW), now), Some(seconds as u64));
             }
         }
         assert_eq!([-1, 2_592_001].map(|seconds| expiry_of(deadline_of(seconds, NOW), NOW)), [None, None]);
         assert_eq!(expiry_of(deadline_of(1_800_000_005, NOW), NOW), Some(5));
+    }
+
+    #[test]
+    fn a_time_after_2038_counts_where_memcached_takes_it() {
+        let deadline = |times: Times| deadline_of(times.seconds_of(b"2200000000"), NOW);
+        assert_eq!([Times::Wide, Times::Narrow].map(deadline), [Some(2_200_000_000_000), Some(NOW)]);
+        let expiry = |times: Times| times.expiry_of(deadline(Times::Wide), NOW);
+        assert_eq!([Times::Wide, Times::Narrow].map(expiry), [Some(2_200_000_000), Some(i32::MAX as u64)]);
+        let seconds = |time| Fetched::of(format!("HD c1 t{time}\r\n").as_bytes()).unwrap().seconds;
+        assert_eq!([2_400_000_000, u32::MAX].map(seconds), [Some(2_400_000_000), Some(0)]);
     }
 
     #[test]

@@ -14,6 +14,17 @@ pub const WIPE: &[u8] = b"WIPE";
 /// The command whose reply is the second on memcached's own clock.
 pub const CLOCK: &[u8] = b"CLOCK";
 
+/// A last argument of DUMP. The reply is 0 if the values before this one have taken the room.
+pub const IF_ROOM: &[u8] = b"IFROOM";
+
+/// The part of an item that a read returns behind its deadline.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Wanted {
+    Nothing,
+    Value,
+    ValueIfRoom,
+}
+
 pub enum Operation<'a> {
     Call(&'a [u8]),
     /// `commands` is 2 if the deadline has had a command of its own.
@@ -31,10 +42,9 @@ pub enum Operation<'a> {
     /// The log keeps the time of a delayed flush where it keeps the functions of Redis, since that belongs to no key either.
     FlushAt(u64),
     ReadFlushTime,
-    /// The replies are the deadline, and the value if `with_value` is true.
     Read {
         key: &'a [u8],
-        with_value: bool,
+        wanted: Wanted,
     },
     Exists(&'a [u8]),
     Count,
@@ -91,7 +101,11 @@ impl<'a> Iterator for Operations<'a> {
                 Ok(time) => Operation::FlushAt(u64::from_le_bytes(time)),
                 Err(_) => Operation::Void(b"+OK\r\n"),
             },
-            b"PEXPIRETIME" => Operation::Read { key, with_value: self.take_if([b"DUMP", key]).is_some() },
+            b"PEXPIRETIME" => match self.take_if([b"DUMP", key]).map(|mut words| words.nth(2)) {
+                None => Operation::Read { key, wanted: Wanted::Nothing },
+                Some(None) => Operation::Read { key, wanted: Wanted::Value },
+                Some(Some(_)) => Operation::Read { key, wanted: Wanted::ValueIfRoom },
+            },
             b"TOUCH" => Operation::Exists(key),
             b"DBSIZE" => Operation::Count,
             b"SCAN" => Operation::Scan { cursor: key, count: unsigned(word(1)).unwrap_or(0) as usize },

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::item::{Fetched, expiry_of};
+use super::item::{Fetched, Times};
 use crate::base::encoding::write_value;
 use crate::model::marker::{ANY_KEY_WRITTEN, WRITTEN};
 
@@ -72,13 +72,13 @@ impl Positions {
     }
 
     /// Notes a delayed flush. Returns the time for its `flush_all`, unless memcached has had that flush or a later one.
-    pub fn schedule_flush(&mut self, at: u64, now: u64) -> Option<u64> {
+    pub fn schedule_flush(&mut self, at: u64, now: u64, times: Times) -> Option<u64> {
         let is_done = |last: u64| last == at || at.max(last) <= now && at <= last + SAME_FLUSH_MILLIS;
         if self.flush_at.is_some_and(is_done) {
             return None;
         }
         (self.flush_at, self.is_changed) = (Some(at), true);
-        Some(expiry_of(Some(at), now).unwrap_or(0))
+        Some(times.expiry_of(Some(at), now).unwrap_or(0))
     }
 
     /// Call it before a round sets any field.
@@ -126,10 +126,10 @@ mod tests {
     #[test]
     fn a_delayed_flush_happens_once_and_also_when_it_arrives_late() {
         let mut positions = Positions::default();
-        assert_eq!(positions.schedule_flush(20_000, 10_000), Some(10));
-        assert_eq!(positions.schedule_flush(20_000, 11_000), None);
-        assert_eq!(positions.schedule_flush(20_003, 50_000), None);
-        assert_eq!(positions.schedule_flush(40_000, 50_000), Some(0));
-        assert_eq!(positions.schedule_flush(20_000, 50_000), None);
+        assert_eq!(positions.schedule_flush(20_000, 10_000, Times::Narrow), Some(10));
+        assert_eq!(positions.schedule_flush(20_000, 11_000, Times::Narrow), None);
+        assert_eq!(positions.schedule_flush(20_003, 50_000, Times::Narrow), None);
+        assert_eq!(positions.schedule_flush(40_000, 50_000, Times::Narrow), Some(0));
+        assert_eq!(positions.schedule_flush(20_000, 50_000, Times::Narrow), None);
     }
 }
