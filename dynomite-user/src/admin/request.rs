@@ -52,7 +52,7 @@ impl HttpRequest {
 
     /// `name`: in small letters.
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.get(name).and_then(|value| value.to_str().ok())
+        self.headers.get(name).and_then(|value| str::from_utf8(value.as_bytes()).ok())
     }
 }
 

@@ -170,6 +170,7 @@ impl Checker {
     /// Leaves the expanded text in `scalar`: that is the value which `settings` shows and compares.
     fn scalar(&mut self, scalar: &mut Scalar, row: &'static OptionRow, config: &mut Config) {
         self.filled.insert(row.name);
+        let written = scalar.text.clone();
         if !scalar.is_literal
             && let Err(why) = self.expand(scalar, row)
         {
@@ -178,6 +179,14 @@ impl Checker {
                 self.refused(scalar.line, row.name, ValueError::Of(why));
             }
             return;
+        }
+        // A variable may give any secret.
+        let text = if matches!(row.kind, OptionKind::Secret) { &written } else { &scalar.text };
+        if let Some(marks) = row.kind.stray_marks(text).filter(|_| !scalar.is_literal) {
+            let why = format!(
+                "has {marks} as a part of its value: remove them, or write {LITERAL_TAG} before it to keep them"
+            );
+            return self.refused(scalar.line, row.name, ValueError::Of(why));
         }
         let elements = row.kind.elements(&scalar.text);
         if elements.is_empty() {

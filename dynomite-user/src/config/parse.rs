@@ -17,6 +17,8 @@ use variables::LITERAL_TAG;
 
 /// No option is nested deeper. Limits the memory that a file can use.
 const DEPTH_MAX: usize = 8;
+/// The tags of YAML that leave a value as it is written.
+const CORE_TAGS: [&str; 8] = ["str", "int", "float", "bool", "null", "seq", "map", "merge"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct YamlEntry {
@@ -135,6 +137,19 @@ enum Level {
 impl YamlReader {
     fn take(&mut self, event: Event<'_>, span: Span) -> Result<(), Problem> {
         let line = span.start.line();
+        if let Event::Scalar(.., Some(tag)) | Event::SequenceStart(_, Some(tag)) | Event::MappingStart(_, Some(tag)) =
+            &event
+        {
+            let is_literal = matches!(event, Event::Scalar(..)) && tag.to_string() == LITERAL_TAG;
+            if !is_literal && !(tag.is_yaml_core_schema() && CORE_TAGS.contains(&tag.suffix.as_str())) {
+                // The tag may be the start of a password.
+                let why = format!(
+                    "a word that begins with ! is a YAML tag, and only {LITERAL_TAG} before a text is known: write \
+                     ${{NAME}} for an environment variable, and a text that begins with ! in quotes"
+                );
+                return Err(Problem::at(line, why));
+            }
+        }
         let is_key = matches!(self.open.last(), Some((Level::Map { key: None, .. }, _)));
         match event {
             Event::Scalar(text, ..) if is_key => {

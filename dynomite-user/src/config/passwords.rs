@@ -22,7 +22,7 @@ pub struct Passwords {
 }
 
 impl Passwords {
-    /// The error continues a sentence that starts with the option. Empty lines around the text are not a part of it.
+    /// The error continues a sentence that starts with the option. Lines with only blanks do not count.
     pub fn read(path: &Path) -> Result<Passwords, String> {
         let text =
             text_file::read(path, FILE_BYTES_MAX).map_err(|why| format!("names {}, which {why}", path.display()))?;
@@ -30,8 +30,8 @@ impl Passwords {
     }
 
     fn parse(text: &str) -> Option<Passwords> {
-        let mut lines = text.trim_matches('\n').split('\n');
-        let current = lines.next().filter(|line| !line.is_empty())?.to_owned();
+        let mut lines = text.split('\n').filter(|line| !line.trim().is_empty());
+        let current = lines.next()?.to_owned();
         let next = match lines.next() {
             Some(line) => Some(line.strip_prefix(NEXT).filter(|next| !next.is_empty())?.to_owned()),
             None => None,
@@ -108,7 +108,8 @@ mod tests {
         let both = Passwords::parse("\na b\nnext: c\n\n").unwrap();
         assert_eq!((both.all().collect::<Vec<_>>(), &*both.text()), (vec!["a b", "c"], "a b\nnext: c\n"));
         assert!(both.overlap(&Passwords::parse("c").unwrap()) && !both.overlap(&Passwords::parse("d").unwrap()));
-        for text in ["", "a\nb", "a\nnext: ", "a\nnext: b\nnext: c"] {
+        assert!(Passwords::parse(" \na b\nnext: c\n \t\n  ") == Some(both));
+        for text in ["", " ", "a\nb", "a\nnext: ", "a\nnext: b\nnext: c"] {
             assert!(Passwords::parse(text).is_none(), "{text}");
         }
     }

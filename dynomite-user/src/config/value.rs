@@ -19,6 +19,13 @@ pub fn datastore(text: &str) -> Result<ConfiguredDatastore, ValueError> {
             "has an invalid \"hostname:port:weight [name]\"or \"/path/unix_socket:weight [name]\" format string",
         )
     };
+    let is_datastore = |word: &&str| {
+        let (place, weight) = word.rsplit_once(':').unwrap_or_default();
+        weight.parse::<u32>().is_ok() && (place.starts_with('/') || host_port(place).is_ok())
+    };
+    if text.split(|c: char| c.is_whitespace() || ",;".contains(c)).filter(is_datastore).count() > 1 {
+        return Err(ValueError::of("has more than one datastore: a node has one"));
+    }
     let (place, name) = match text.split_once(char::is_whitespace) {
         Some((place, name)) => (place, Some(name.trim())),
         None => (text, None),

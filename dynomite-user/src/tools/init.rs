@@ -94,6 +94,13 @@ const SURVEY_TIME: Duration = Duration::from_secs(10);
 type Texts = Vec<(PathBuf, String)>;
 
 pub fn run(args: &Args) -> anyhow::Result<()> {
+    let first = args.directory.to_string_lossy();
+    let is_place =
+        |place: &str| place.split('/').count() == 2 && place.split('/').all(|name| name != "." && plan::is_name(name));
+    ensure!(
+        !first.split_once('=').is_some_and(|(place, _)| is_place(place)),
+        "the first argument is the directory for the cluster's files, but {first} is a rack: try `dynomite init cluster {first} …`"
+    );
     let root = std::path::absolute(&args.directory)?;
     ensure!(root.to_str().is_some_and(|path| !path.contains("${")), "a configuration cannot name {}", root.display());
     let mut before = read_plan(&root)?;
@@ -122,6 +129,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     plan.bind = args.bind.unwrap_or(plan.bind);
     let mut options = args.set.iter().map(|setting| plan.set(setting)).collect::<anyhow::Result<Vec<_>>>()?;
     options.extend(args.unset.iter().map(|name| plan.unset(name)).collect::<anyhow::Result<Vec<_>>>()?);
+    if let Some((_, name)) = options.iter().enumerate().find(|(at, name)| options[..*at].contains(name)) {
+        bail!("--set and --unset name {name} twice: give it once, and a list as --set {name}=A,B");
+    }
     if options.iter().any(|option| option == "admin_token") {
         // The two exclude each other.
         options.push("admin_token_file".to_owned());

@@ -102,3 +102,11 @@ fn values_that_would_be_misread_are_refused() {
         assert!(output.status.code() == Some(1) && errors.contains(cause), "{lines}: {errors}");
     }
 }
+
+#[test]
+fn a_token_may_have_an_umlaut() {
+    let node = Node::start(NodeOptions::embedded(Kind::Redis).line("admin_token: schlüssel"));
+    let headers = |token: &str| format!("Content-Length: 0\r\nAuthorization: Bearer {token}\r\n");
+    let status = |token| node.http("POST", "/v1/state?state=normal", &headers(token)).0;
+    assert_eq!([status("schlüssel"), status("schlössel")], [200, 401]);
+}

@@ -53,11 +53,14 @@ fn init_keeps_what_it_has_written_and_writes_nothing_after_an_error() {
         ("d/r=a --set colour=red", "\"colour\" is unknown"),
         ("d/r=a --set tokens=1", "chooses this"),
         ("d/r=a --password --set requirepass=abc", "\"requirepass_file\" excludes \"requirepass\""),
+        ("d/r=a --set hash_prefixes=bull: --set hash_prefixes=rq:", "name hash_prefixes twice"),
+        ("d/r=a --set hash_prefixes=“bull:”", "quotes"),
         ("--tls", "needs hosts"),
         ("d/r=a --password-file /nonexistent", "--password-file names /nonexistent"),
     ] {
         assert!(init(arguments, 1).contains(error) && !cluster.exists(), "{arguments}");
     }
+    assert!(run(Path::new("unused"), "init d/r1=a d/r2=b", 1).contains("d/r1=a is a rack") && !Path::new("d").exists());
     init("d/r1=a d/r2=b", 0);
     assert_eq!(fs::metadata(cluster.join("a/password")).unwrap().permissions().mode() & 0o777, 0o600);
     fs::write(cluster.join("a/dynomite.yml"), "edited").unwrap();

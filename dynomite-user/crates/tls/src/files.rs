@@ -98,8 +98,19 @@ pub fn pem_text(path: &Path) -> Result<String, String> {
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem_text(path)?.as_bytes()).collect();
+    let text = pem_text(path)?;
+    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let certificates = read.map_err(|_| not_pem(path))?;
+    // The parser skips a block whose first line is damaged, or has another label.
+    let marks = text.lines().filter(|line| line.contains("BEGIN ") || line.contains("END "));
+    if marks.filter(|line| line.contains("CERTIFICATE") && !line.contains("REQUEST") && !line.starts_with('#')).count()
+        > 2 * certificates.len()
+    {
+        return Err(format!(
+            "{} has a certificate whose first line is not -----BEGIN CERTIFICATE-----",
+            path.display()
+        ));
+    }
     if certificates.is_empty() {
         return Err(format!("{} has no certificate in PEM format", path.display()));
     }
@@ -115,12 +126,11 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
 
 fn roots(path: &Path, authorities: &[CertificateDer<'static>]) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
-    let (_, ignored) = roots.add_parsable_certificates(authorities.iter().cloned());
-    // A bundle of the operating system may contain certificates of unusual form. Our own must be valid.
-    match roots.is_empty() {
-        true => Err(format!("{}: none of its {ignored} certificates is valid", path.display())),
-        false => Ok(roots),
+    for (at, certificate) in authorities.iter().enumerate() {
+        let damaged = |error| format!("certificate {} of {} is damaged: {error}", at + 1, path.display());
+        roots.add(certificate.clone()).map_err(damaged)?;
     }
+    Ok(roots)
 }
 
 /// The errors of the PEM reader contain lines of the file, which may be those of a key.
@@ -306,6 +316,9 @@ mod tests {
             (format!("\u{feff}{one}{two}").replace('\n', "\r\n").into_bytes(), Ok(2)),
             (format!("# Zürich\n{one}{two}").replace('\n', " \t\n").into_bytes(), Ok(2)),
             (utf16, Ok(2)),
+            (format!("{one}{}", two.replacen("\nMI", "\nAA", 1)).into_bytes(), Err("certificate 2 of")),
+            (format!("{one}{}", &two[1..]).into_bytes(), Err("whose first line is not")),
+            (format!("{one}{}", two.replace(" CERT", " TRUSTED CERT")).into_bytes(), Err("whose first line is not")),
             (format!("\u{feff}{one}\u{feff}{two}").into_bytes(), Err("has a byte order mark in line")),
             (format!("{}{two}", one.trim_end()).into_bytes(), Err("before -----BEGIN in line")),
             (format!("  {one}{two}").into_bytes(), Err("before -----BEGIN in line 1:")),

@@ -351,8 +351,9 @@ function showProtection({ key_names_hidden }) {
 /** @returns {Record<string, string>} */
 function credentials() {
   const token = /** @type {HTMLInputElement} */ (get("token")).value.trim();
-  // `fetch` fails for a header with other characters.
-  return /^[ -~]+$/.test(token) ? { Authorization: `Bearer ${token}` } : {};
+  // `fetch` sends each character of a header as one byte.
+  const bytes = String.fromCharCode(...new TextEncoder().encode(token));
+  return /^[ -~\x80-\xff]+$/.test(bytes) ? { Authorization: `Bearer ${bytes}` } : {};
 }
 
 async function look() {

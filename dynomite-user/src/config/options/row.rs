@@ -5,6 +5,7 @@ mod units;
 use std::time::Duration;
 
 use dynomite_base::ValueError;
+use dynomite_base::address::is_invisible;
 use dynomite_cluster::seeds::seed::seed_entries;
 
 use crate::config::Config;
@@ -128,6 +129,31 @@ impl OptionKind {
             OptionKind::Words => text.split([',', ' ', '\t', '\n']).filter(|word| !word.is_empty()).collect(),
             _ if text.is_empty() => Vec::new(),
             _ => vec![text],
+        }
+    }
+
+    /// Names the characters of a text that were most likely not meant as a part of it, and that no other check refuses.
+    pub fn stray_marks(self, text: &str) -> Option<&'static str> {
+        const STRAIGHT: &str = "\"'`";
+        const CURLY: &str = "“”„‘’‚«»";
+        let is_between = |marks: &[&str]| {
+            let is_mark = |c: char| marks.iter().any(|marks| marks.contains(c));
+            text.chars().count() > 2 && text.starts_with(is_mark) && text.ends_with(is_mark)
+        };
+        let is_quote = |c: char| STRAIGHT.contains(c) || CURLY.contains(c);
+        match self {
+            OptionKind::Secret if is_between(&[CURLY]) => Some("curly quotes"),
+            OptionKind::Text | OptionKind::Path if is_between(&[STRAIGHT, CURLY]) => Some("quotes"),
+            OptionKind::Words if self.elements(text).iter().any(|word| word.trim_matches(is_quote) != *word) => {
+                Some("quotes")
+            }
+            OptionKind::Words if is_between(&["[]"]) => Some("brackets"),
+            OptionKind::Words
+                if self.elements(text).concat().contains(|c: char| is_invisible(c) || c.is_whitespace()) =>
+            {
+                Some("invisible characters")
+            }
+            _ => None,
         }
     }
 

@@ -67,6 +67,37 @@ fn every_value_may_name_a_variable() {
 }
 
 #[test]
+fn a_form_that_would_be_misread_is_an_error() {
+    let is_refused = |text: &str, cause: &str| {
+        let problems = check(text).expect_err(text);
+        assert!(problems[0].text.contains(cause) && !problems[0].text.contains("NAME1"), "{text}: {problems:?}");
+    };
+    for (line, cause) in [
+        ("requirepass: !env NAME1", "is a YAML tag"),
+        ("requirepass: !NAME1 word", "is a YAML tag"),
+        ("requirepass: !!binary NAME1", "is a YAML tag"),
+        ("hash_prefixes: !literal [a]", "is a YAML tag"),
+        ("requirepass: “NAME1”", "has curly quotes"),
+        ("hash_prefixes: [“bull:”]", "has quotes"),
+        ("hash_prefixes: '\"bull: rq:\"'", "has quotes"),
+        ("hash_prefixes: '[a, b]'", "has brackets"),
+        ("hash_prefixes: a\u{200b}", "has invisible characters"),
+        ("hash_prefixes: a\u{a0}b", "has invisible characters"),
+        ("cluster_name: ‘shop’", "has quotes"),
+        ("state_directory: '\"/var/lib\"'", "has quotes"),
+    ] {
+        is_refused(&with(line), cause);
+    }
+    for line in ["a:1:1 b:2:1", "a:1:1,b:2:1", "a:1:1 one; /b.sock:1 two"] {
+        let problem = crate::config::value::datastore(line).expect_err(line);
+        assert!(format!("{problem:?}").contains("more than one datastore"), "{line}");
+    }
+    assert_eq!(config("hash_prefixes: !literal “a").partitioner.prefixes, ["“a"]);
+    assert_eq!(config("requirepass: '\"a\"'").requirepass.as_deref(), Some("\"a\""));
+    assert_eq!(config("timeout: !!int 70"), config("timeout: 70"));
+}
+
+#[test]
 fn passwords_keep_their_meaning() {
     for password in ["pa$$word", "$PATH", "a${b", "a${PATH}", "$${PATH}"] {
         assert_eq!(config(&format!("requirepass: {password}")).requirepass.as_deref(), Some(password));
