@@ -12,6 +12,7 @@ pub mod parent;
 pub mod predecessors;
 pub mod replaced;
 pub mod switches;
+pub mod traffic;
 
 use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};

@@ -214,7 +214,8 @@ impl Process {
         always!(
             "process {pid} has taken over; this one serves its {clients} clients until they leave, for {seconds} s at most"
         );
-        let replaced = Replaced::start(link, pid, self.is_watched, saver, self.control.clone(), self.clock)?;
+        let traffic = self.predecessors.traffic.clone();
+        let replaced = Replaced::start(link, pid, self.is_watched, saver, self.control.clone(), traffic, self.clock)?;
         if self.is_watched {
             self.signals.pass_on(replaced.successor());
         }

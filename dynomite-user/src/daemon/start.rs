@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 use super::cluster::{Cluster, SeedLists, member_settings};
 use super::handover::Takeover;
 use super::handover::predecessors::{PredecessorEvent, PredecessorLinks};
+use super::handover::traffic::Traffic;
 use super::healing::HealerThread;
 use super::healing::file::HintFile;
 use super::kernel::Kernel;
@@ -124,8 +125,9 @@ pub fn create_components(
         guard_links: takeover.as_mut().map(Takeover::take_guard_links),
     };
     let kernel = Kernel::start(&config, dependencies)?;
+    let traffic = Traffic::new(registry.clone(), config.protocol);
     let (notifier, predecessors) =
-        (Arc::new(Notifier::of_environment()), PredecessorLinks::new(control.clone(), clock));
+        (Arc::new(Notifier::of_environment()), PredecessorLinks::new(control.clone(), traffic, clock));
     Ok(Components {
         config,
         options,

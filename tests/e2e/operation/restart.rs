@@ -116,6 +116,21 @@ fn a_restart_that_fails_changes_nothing() {
 }
 
 #[test]
+fn the_requests_of_a_replaced_process_count_at_its_successor() {
+    let Some(datastore) = Datastore::redis() else { return };
+    let mut node =
+        Node::start(NodeOptions::before(&datastore).line("handover_seconds: 60").line("kernel: {mode: off}"));
+    let mut old = node.client();
+    assert_eq!(old.ask("INCR n"), Value::Integer(1));
+    node.replace().expect("another process serves");
+    until("it is known", || node.get("/v1/server").contains("\"clients_of_replaced\":1"));
+    (2..=51).for_each(|count| assert_eq!(old.ask("INCR n"), Value::Integer(count)));
+    until("the writes count", || node.stat("client_write_requests") == 50);
+    until("their latencies count", || node.get("/metrics").contains("latency_seconds_count{class=\"write\"} 50\n"));
+    until("their command counts", || node.get("/metrics").contains("command=\"incr\"} 50\n"));
+}
+
+#[test]
 fn a_replaced_process_obeys_while_it_has_clients() {
     let Some(datastore) = Datastore::redis() else { return };
     let mut node = Node::start(NodeOptions::before(&datastore).line("handover_seconds: 60"));

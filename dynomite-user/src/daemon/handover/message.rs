@@ -12,6 +12,8 @@ pub enum HandoverRequest {
     /// The process with this id serves now. It comes first. The answer is a `PredecessorReport`, as to the next one.
     Serves(i32),
     Report,
+    /// The answer is that of `Traffic::take`.
+    Traffic,
     Switches(Switches),
     PauseWrites(PauseCall, PauseStep),
     /// Read the users again, and disconnect those that were removed or changed.
@@ -74,6 +76,7 @@ impl HandoverRequest {
         match self {
             HandoverRequest::Serves(pid) => join(&["serves", &pid.to_string()], b""),
             HandoverRequest::Report => join(&["report"], b""),
+            HandoverRequest::Traffic => join(&["traffic"], b""),
             HandoverRequest::Switches(Switches { state, timeout_factor, client_pause, pauses_reads }) => {
                 let numbers = [
                     u64::from(*state as u8),
@@ -102,6 +105,7 @@ impl HandoverRequest {
         Some(match take(bytes)? {
             "serves" => HandoverRequest::Serves(number(bytes)?),
             "report" => HandoverRequest::Report,
+            "traffic" => HandoverRequest::Traffic,
             "switches" => HandoverRequest::Switches(Switches {
                 state: NodeState::from_number(number(bytes)?),
                 timeout_factor: number(bytes)?,
@@ -185,6 +189,7 @@ mod tests {
         let questions = [
             HandoverRequest::Serves(77),
             HandoverRequest::Report,
+            HandoverRequest::Traffic,
             HandoverRequest::Switches(switches),
             pause(PauseScope::All),
             pause(PauseScope::Clients),

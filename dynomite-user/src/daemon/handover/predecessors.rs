@@ -1,5 +1,6 @@
 //! The processes that this one has replaced, directly or not.
-//! Owns: the links to them. They learn what an operator switches, take part in pauses of writes, and hand over their hints.
+//! Owns: the links to them. They learn what an operator switches, take part in pauses of writes, and hand over their hints
+//! and their counts.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -11,6 +12,7 @@ use dynomite_state::{Change, Control, PauseCall, PauseStatus, PauseStep, Predece
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::message::{HandoverRequest, PredecessorReport, Switches, receive, send};
+use super::traffic::Traffic;
 
 /// Interval for fetching hints, and for noticing that a process has ended.
 const PERIOD: Duration = Duration::from_millis(200);
@@ -22,6 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub struct PredecessorLinks {
     links: Mutex<Vec<PredecessorLink>>,
     control: Arc<Control>,
+    pub traffic: Arc<Mutex<Traffic>>,
     clock: Clock,
 }
 
@@ -67,8 +70,8 @@ pub enum PredecessorEvent {
 }
 
 impl PredecessorLinks {
-    pub fn new(control: Arc<Control>, clock: Clock) -> Arc<PredecessorLinks> {
-        Arc::new(PredecessorLinks { links: Mutex::default(), control, clock })
+    pub fn new(control: Arc<Control>, traffic: Traffic, clock: Clock) -> Arc<PredecessorLinks> {
+        Arc::new(PredecessorLinks { links: Mutex::default(), control, traffic: Arc::new(Mutex::new(traffic)), clock })
     }
 
     /// Takes over from the processes at these sockets.
@@ -142,6 +145,8 @@ impl PredecessorLinks {
                 return link.is_open();
             }
             self.send_switches(link)?;
+            let increases = link.ask(&HandoverRequest::Traffic)?;
+            lock(&self.traffic).add(&increases);
             self.take_report(link, &HandoverRequest::Report)
         });
         had_parent && !has_parent(&links)

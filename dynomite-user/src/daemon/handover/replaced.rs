@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 
 use super::message::{HandoverRequest, PredecessorReport, Switches, receive, send};
 use super::parent::Parent;
+use super::traffic::Traffic;
 
 /// How long the other process may take to fetch the last hints.
 const HINTS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,6 +26,7 @@ pub struct Replaced {
     turn: Mutex<()>,
     successor: Arc<AtomicI32>,
     control: Arc<Control>,
+    traffic: Arc<Mutex<Traffic>>,
     clock: Clock,
     /// The thread that writes the file of hints.
     saver: Option<JoinHandle<()>>,
@@ -43,14 +45,18 @@ impl Replaced {
         is_parent: bool,
         saver: Option<JoinHandle<()>>,
         control: Arc<Control>,
+        traffic: Arc<Mutex<Traffic>>,
         clock: Clock,
     ) -> std::io::Result<Arc<Replaced>> {
         control.node.set_replaced();
+        // The other process counts from its start.
+        lock(&traffic).take();
         let replaced = Arc::new(Replaced {
             link,
             turn: Mutex::default(),
             successor: Arc::new(AtomicI32::new(successor)),
             control,
+            traffic,
             clock,
             saver,
             is_parent,
@@ -95,6 +101,7 @@ impl Replaced {
                 return self.report().bytes();
             }
             HandoverRequest::Report => return self.report().bytes(),
+            HandoverRequest::Traffic => return lock(&self.traffic).take(),
             HandoverRequest::Switches(Switches { state, timeout_factor, client_pause, pauses_reads }) => {
                 control.node.set_state(state);
                 control.switches.set_timeout_factor(timeout_factor.into());

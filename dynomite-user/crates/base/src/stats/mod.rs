@@ -118,8 +118,13 @@ impl Stats {
     /// Counts a request of a client. `number`: that of its command in the table of the protocol.
     #[inline]
     pub fn count_command(&self, number: u16) {
+        self.add_commands(number, 1);
+    }
+
+    #[inline]
+    pub fn add_commands(&self, number: u16, requests: u64) {
         if let Some(cell) = self.commands.get(usize::from(number)) {
-            cell.store(cell.load(Ordering::Relaxed).wrapping_add(1), Ordering::Relaxed);
+            cell.store(cell.load(Ordering::Relaxed).wrapping_add(requests), Ordering::Relaxed);
         }
     }
 
@@ -206,22 +211,27 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// One set for each worker, and one each for the log's writer, for what the kernel counts, and for the control thread.
+    /// One set for each worker, and one each for replaced processes, the log's writer, the kernel and the control thread.
     pub fn new(workers: usize) -> Registry {
         let histogram_epoch = Arc::<AtomicU32>::default();
         let thresholds = Arc::<Thresholds>::default();
         let new = |_| Arc::new(Stats::new(histogram_epoch.clone(), thresholds.clone()));
-        Registry { sets: (0..workers + 3).map(new).collect(), histogram_epoch, thresholds }
+        Registry { sets: (0..workers + 4).map(new).collect(), histogram_epoch, thresholds }
     }
 
     /// Returns the set of worker `index`. Panics when there is no such worker: that is a bug in this program.
     pub fn worker(&self, index: usize) -> Arc<Stats> {
-        assert!(index + 3 < self.sets.len(), "stats for worker {index}, made for {}", self.sets.len() - 3);
+        assert!(index + 4 < self.sets.len(), "stats for worker {index}, made for {}", self.sets.len() - 4);
         self.sets[index].clone()
     }
 
     pub fn control(&self) -> Arc<Stats> {
         self.sets[self.sets.len() - 1].clone()
+    }
+
+    /// Written by the thread that has the links to the processes that this one has replaced.
+    pub fn replaced(&self) -> Arc<Stats> {
+        self.sets[self.sets.len() - 4].clone()
     }
 
     /// Written by the thread that runs the log's writer.
