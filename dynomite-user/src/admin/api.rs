@@ -83,6 +83,8 @@ documents! {
         keys_expiring: u64,
         /// An estimate of the keys that other nodes of the rack own and lack.
         keys_unreachable: u64,
+        /// The limits of a Redis that have ended connections since its start, each with their number.
+        connections_closed: Vec<(String, u64)>,
     }
 
     /// An entry of `/v1/config`.

@@ -14,6 +14,8 @@ mod sharing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
+use dynomite_base::address::is_invisible;
+
 use super::api::{self, Finding};
 use super::codes::{LogCode, NotReadyCode};
 use super::status::{MemberRow, NodeReport, bytes, duration};
@@ -129,6 +131,12 @@ pub fn unanswered(why: &str) -> api::Check {
     api::Check { healthy: false, members: 0, findings: found.0, availability: None }
 }
 
+/// Returns the reasons for which a node is not ready, apart from its state.
+fn causes(server: &api::Server) -> impl Iterator<Item = &String> {
+    let reasons = server.not_ready.iter().zip(&server.not_ready_codes);
+    reasons.filter(|(_, code)| **code != NotReadyCode::State).map(|(why, _)| why)
+}
+
 fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
     let (address, figures) = (&member.address(), &report.figures);
     let kinds = [("values of these keys", "rebuild"), ("deletions and updates", "accept-loss")];
@@ -145,6 +153,9 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
     }
     match (report.state.as_str(), member.progress()) {
         _ if trouble.is_some() => {}
+        _ if let Some(why) = report.server.why_not_ready(NotReadyCode::DatastoreRefuses) => {
+            found.problem(address, why, "correct the datastore's configuration; see docs/datastore.md");
+        }
         _ if figures.is_datastore_up == Some(false) => {
             found.problem(
                 address,
@@ -178,7 +189,7 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
         }
         (state, _) => found.problem(
             address,
-            format!("its state is {state}"),
+            causes(&report.server).fold(format!("its state is {state}"), |text, why| format!("{text}; {why}")),
             "follow `dynomite admin status` and the log lines of that node",
         ),
     }
@@ -191,6 +202,12 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
     if !report.server.datastore_denies.is_empty() {
         let names = report.server.datastore_denies.join(", ");
         found.warning(address, format!("its datastore denies {names}"), "allow them in the datastore's ACL");
+    }
+    for (setting, count) in report.datastore.iter().flat_map(|datastore| &datastore.connections_closed) {
+        let finding = format!("its datastore has closed or refused {count} connections because of {setting}");
+        let action =
+            "raise that limit, unless the connections were of other clients; CONFIG RESETSTAT ends this warning";
+        found.warning(address, finding, action);
     }
     for name in &report.server.missing_interfaces {
         let finding = format!("its host has no interface {name}, so the guard inspects nothing there");
@@ -431,7 +448,7 @@ pub fn text(check: &api::Check) -> String {
     let mut text = String::new();
     for Finding { level, subject, finding, action, .. } in &check.findings {
         let line = format!("{}  {subject}: {finding}; {action}", level.to_uppercase());
-        let _ = writeln!(text, "{}", line.replace(char::is_control, " "));
+        let _ = writeln!(text, "{}", line.replace(is_invisible, " "));
     }
     text + &summary(check)
 }

@@ -29,7 +29,7 @@ codes! {
     /// Why a node is not ready.
     enum NotReadyCode {
         Starting, RingUnknown, ModeUnknown, Removed, Excluded, Stopping, State, CutOff, Datastore, Log, CommandsDenied,
-        CannotJoinLog,
+        CannotJoinLog, DatastoreRefuses,
     }
     /// Why a datastore gets data from other nodes. `Copy` is any copy of plain replication.
     enum Task { Join, Rebuild, CatchUp, Copy }

@@ -225,7 +225,9 @@ impl Admin {
             reasons.push((NotReadyCode::Datastore, fault.text().to_owned()));
         }
         if !is_shared {
-            reasons.extend(impairment.map(|why| (NotReadyCode::Log, why)));
+            let code =
+                |why: &str| if is_lasting_refusal(why) { NotReadyCode::DatastoreRefuses } else { NotReadyCode::Log };
+            reasons.extend(impairment.map(|why| (code(&why), why)));
             let denied = datastore.missing_commands().required;
             if !denied.is_empty() {
                 reasons.push((NotReadyCode::CommandsDenied, format!("the datastore denies {}", denied.join(" "))));
@@ -250,6 +252,11 @@ impl Admin {
     fn process(&self) -> ProcessStats {
         process::measure(self.started)
     }
+}
+
+/// Returns true if an impairment of the log is an error of the datastore that does not pass by itself.
+fn is_lasting_refusal(why: &str) -> bool {
+    why.starts_with("the datastore refuses the log's") && !why.contains(": LOADING") && !why.contains(": BUSY")
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use dynomite_base::stats::render::Section;
-use dynomite_base::{Stat, lock};
+use dynomite_base::{Stat, Stats, lock};
 use dynomite_state::JobPhase;
 
 pub use self::meter::Meter;
@@ -43,6 +43,16 @@ impl Progress {
             seconds_left: Some(stat(Stat::fill_seconds_left)).filter(|seconds| *seconds > 0),
             ..Progress::default()
         })
+    }
+
+    /// Gives the figures of a join by the log to the same stats, which are only set and never added to.
+    pub fn set_fill(&self, stats: &Stats) {
+        if self.unit == Unit::Keys {
+            stats.set(Stat::fill_percent, self.percent.unwrap_or(0));
+            stats.set(Stat::fill_keys, self.done);
+            stats.set(Stat::fill_keys_per_second, self.per_second);
+            stats.set(Stat::fill_seconds_left, self.seconds_left.unwrap_or(0));
+        }
     }
 
     /// Sets the percent and the time left from an estimate of the remaining items, and from how many fewer they get each second.

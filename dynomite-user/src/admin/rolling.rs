@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use dynomite_base::address::is_invisible;
+
 use super::client::{self, Operator};
 use super::status::{self, MemberRow};
 use super::{api, check};
@@ -101,7 +103,7 @@ pub(super) fn waiting_line(members: &[MemberRow], why: &str) -> String {
     if parts.is_empty() {
         parts.extend(why.lines().next().map(str::to_owned));
     }
-    format!("waiting: {}", parts.join("; ").replace(char::is_control, " "))
+    format!("waiting: {}", parts.join("; ").replace(is_invisible, " "))
 }
 
 /// Returns how long a command waits for the members that it needs, before its first change.

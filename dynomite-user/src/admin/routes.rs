@@ -11,6 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use dynomite_base::Stat;
+use dynomite_base::address::is_invisible;
 use hyper::body::Bytes;
 use hyper::header::{ALLOW, HeaderName};
 use hyper::{Method, StatusCode};
@@ -333,7 +334,7 @@ const SHOWN_CHARS_MAX: usize = 64;
 
 /// Returns text of a client in a form that can be shown.
 pub fn shown(text: &str) -> String {
-    format!("'{}'", text.chars().filter(|c| !c.is_control()).take(SHOWN_CHARS_MAX).collect::<String>())
+    format!("'{}'", text.chars().filter(|c| !is_invisible(*c)).take(SHOWN_CHARS_MAX).collect::<String>())
 }
 
 #[cfg(test)]

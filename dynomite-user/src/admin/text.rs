@@ -3,6 +3,7 @@
 
 use std::fmt::Write as _;
 
+use dynomite_base::address::is_invisible;
 use serde_json::{Map, Value};
 
 /// Returns the text for a document. Text that is not JSON is left unchanged.
@@ -79,7 +80,7 @@ pub(super) fn aligned(rows: &[Vec<String>]) -> Vec<String> {
 pub(super) fn printable(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {
-        match character.is_control() {
+        match is_invisible(character) {
             true => out.extend(character.escape_default()),
             false => out.push(character),
         }

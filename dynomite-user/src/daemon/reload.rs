@@ -111,6 +111,18 @@ pub fn rules(config: &Config, host_name: &str, tls: Option<Arc<OperatorTls>>) ->
     }
 }
 
+/// Returns the limits for clients that have ended connections, according to `INFO stats`.
+fn connections_closed(stats: &str) -> Vec<(String, u64)> {
+    let limits = [
+        ("client-output-buffer-limit", "client_output_buffer_limit_disconnections"),
+        ("client-query-buffer-limit", "client_query_buffer_limit_disconnections"),
+        ("maxmemory-clients", "evicted_clients"),
+        ("maxclients", "rejected_connections"),
+    ];
+    let count = |field| info_fields::value_of(stats, field)?.parse().ok().filter(|count| *count > 0);
+    limits.into_iter().filter_map(|(setting, field)| Some((setting.to_owned(), count(field)?))).collect()
+}
+
 impl Service for Reloader {
     fn reload(&self) -> Result<Vec<Difference>, Vec<String>> {
         let (loaded, [problems, warnings]) = (self.examine)();
@@ -227,9 +239,10 @@ impl Service for Reloader {
         let ask = || {
             let mut datastore = conversation::with_datastore(&config, &config.datastore.address)?;
             let mut section = |name: &str| datastore.ask(&["INFO", name]);
-            std::io::Result::Ok((section("keyspace")?, section("memory")?, section("server")?))
+            std::io::Result::Ok((section("keyspace")?, section("memory")?, section("server")?, section("stats")?))
         };
-        let (keyspace, info, server) = ask().map_err(|error| format!("the datastore does not answer: {error}"))?;
+        let (keyspace, info, server, stats) =
+            ask().map_err(|error| format!("the datastore does not answer: {error}"))?;
         let field = |name: &str| info_fields::value_of(&info, name).unwrap_or_default();
         let served = self.control.replication.mode.served(config.served_databases());
         let is_served = |(number, _): &(u32, u64)| served.of_datastore(*number).is_some();
@@ -251,6 +264,7 @@ impl Service for Reloader {
             databases,
             keys_expiring,
             keys_unreachable: 0,
+            connections_closed: connections_closed(&stats),
         })
     }
 

@@ -10,6 +10,7 @@ use std::hash::BuildHasher as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use dynomite_base::address::is_invisible;
 use dynomite_base::{ConfiguredAddress, HostPort};
 use dynomite_log::Value;
 use dynomite_protocol::Database;
@@ -59,7 +60,7 @@ pub fn receive(from: &mut Conversation) -> anyhow::Result<Vec<u8>> {
 
 fn unless_error(frame: Vec<u8>) -> anyhow::Result<Vec<u8>> {
     match frame.strip_prefix(b"-") {
-        Some(error) => bail!("{}", String::from_utf8_lossy(error.trim_ascii_end()).replace(char::is_control, " ")),
+        Some(error) => bail!("{}", String::from_utf8_lossy(error.trim_ascii_end()).replace(is_invisible, " ")),
         None => Ok(frame),
     }
 }

@@ -31,6 +31,10 @@ fn a_join_shows_its_percent_rate_and_time_left() {
         ["done", "percent", "per_second", "seconds_left"].map(|name| server["progress"][name].as_u64().unwrap());
     // The new node owns half of the keys.
     assert!(percent.abs_diff(done / 100) <= 1 && (done + rate * left).abs_diff(10_000) < 1000, "{server}");
+    let metrics = new.get("/metrics");
+    let ratio =
+        metrics.lines().find(|line| line.starts_with("dynomite_fill_ratio")).and_then(|line| line.rsplit(' ').next());
+    assert!((0.03..0.9).contains(&ratio.unwrap().parse::<f64>().unwrap()), "{ratio:?}");
     let job = first_job(new);
     assert!(job["name"] == "join" && job["unit"] == "keys" && job["seconds_left"].is_u64(), "{job}");
     assert!(new.post("/v1/jobs?action=cancel&job=0").contains("cannot be cancelled"));

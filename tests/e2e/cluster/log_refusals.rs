@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use dynomite_tests::{Cluster, Shape, Value, until};
+use dynomite_tests::site::run;
+use dynomite_tests::{Cluster, Datastore, Kind, Node, NodeOptions, Shape, Value, until};
 
 use super::log_choice::start;
 use super::log_convergence::{two_datacenters, write_apart, write_in_turns};
@@ -157,4 +158,14 @@ fn a_leader_does_not_answer_for_a_key_whose_effect_its_datastore_does_not_know()
         node.restart();
     }
     check(&cluster);
+}
+
+#[test]
+fn check_names_the_setting_of_a_datastore_with_one_database() {
+    let Some(datastore) = Datastore::start_with(Kind::Redis, &["--databases", "1"]) else { return };
+    let node = Node::start_unchecked(NodeOptions::before(&datastore).line("replication: log"));
+    until("the node answers", || node.try_stat("uptime").is_some());
+    until("the node knows the cause", || node.get("/v1/server").contains("datastore_refuses"));
+    let check = run(&node.write_configuration(), "admin check", 1);
+    assert!(check.starts_with("PROBLEM") && check.contains("`databases` must be above 15"), "{check}");
 }

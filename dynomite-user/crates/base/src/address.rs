@@ -127,7 +127,8 @@ pub fn is_ipv6(text: &str) -> bool {
 /// Returns true for control characters, and for those without width that come along when text is copied from a web page.
 pub fn is_invisible(c: char) -> bool {
     c.is_control()
-        || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
+        || matches!(c, '\u{ad}' | '\u{61c}' | '\u{feff}')
+        || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}')
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

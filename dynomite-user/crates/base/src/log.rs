@@ -26,6 +26,7 @@ use tracing_subscriber::{Layer as _, Registry, reload};
 
 pub use self::recent::RecentLine;
 use self::recent::RecentLines;
+use crate::address::is_invisible;
 use crate::lock;
 
 pub const LEVEL_DEFAULT: u8 = 5;
@@ -267,9 +268,9 @@ impl Visit for LogFields<'_> {
 
 /// Removes line ends from the line and limits its length.
 fn finish(line: &mut String) {
-    if line.contains(|c: char| c.is_control()) {
+    if line.contains(is_invisible) {
         *line =
-            line.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect();
+            line.chars().flat_map(|c| if is_invisible(c) { c.escape_default().collect() } else { vec![c] }).collect();
     }
     shorten(line);
     line.push('\n');

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dynomite_base::address::is_invisible;
 use dynomite_ring::ConsistencyLevel;
 
 use super::keys::has_unreachable_keys;
@@ -113,7 +114,7 @@ pub(super) fn text(availability: &Availability) -> String {
     if *keys_unreachable > 0 {
         return format!("No client can read about {keys_unreachable} keys.");
     }
-    let listed = |names: &[String]| names.join(", ").replace(char::is_control, " ");
+    let listed = |names: &[String]| names.join(", ").replace(is_invisible, " ");
     let served = if impaired_datacenters.is_empty() {
         "All keys are served.".to_owned()
     } else {

@@ -34,6 +34,20 @@ fn finds(line: &str, change: impl FnOnce(&mut NodeReport)) {
 }
 
 #[test]
+fn a_limit_that_has_closed_connections_is_named() {
+    finds("WARNING  b:1: its datastore has closed or refused 2 connections because of maxmemory-clients", |report| {
+        report.datastore.as_mut().unwrap().connections_closed = vec![("maxmemory-clients".to_owned(), 2)];
+    });
+}
+
+#[test]
+fn no_character_of_a_key_changes_the_direction_of_the_text() {
+    let text = lines(|member| member.report.as_mut().unwrap().figures.double_pops = (1, "a\u{202e}b".to_owned()));
+    assert!(text.contains("'a b'"), "{text}");
+    assert_eq!(crate::admin::text::printable("ä\u{202e}\u{2066}"), "ä\\u{202e}\\u{2066}");
+}
+
+#[test]
 fn no_rebalance_is_suggested_for_caches_of_different_sizes() {
     let text = lines(|member| {
         let smaller = api::Datastore { keys: 3000, memory_bytes_max: 1 << 20, evicts: true, ..Default::default() };

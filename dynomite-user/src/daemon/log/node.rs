@@ -209,7 +209,12 @@ impl Surroundings for ConnectedNode {
 
     fn show(&mut self, status: Status) {
         let is_joining = self.cluster.control.node.state() == NodeState::Joining;
-        lock(&self.cluster.news.meter).observe(&status, is_joining, self.cluster.clock.now());
+        let mut meter = lock(&self.cluster.news.meter);
+        meter.observe(&status, is_joining, self.cluster.clock.now());
+        if is_joining && let Some(progress) = meter.progress() {
+            progress.set_fill(&self.cluster.stats);
+        }
+        drop(meter);
         self.snapshots.on_status(&status);
         self.node.show(status);
     }

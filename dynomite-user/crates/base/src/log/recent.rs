@@ -7,6 +7,7 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 
 use super::LogFields;
+use crate::address::is_invisible;
 use crate::{epoch_millis, lock};
 
 const LINES_MAX: usize = 50;
@@ -31,7 +32,7 @@ impl RecentLines {
     }
 
     fn add(&self, level: Level, text: &str) {
-        let message = text.chars().take(MESSAGE_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
+        let message = text.chars().take(MESSAGE_CHARS_MAX).map(|c| if is_invisible(c) { ' ' } else { c }).collect();
         let mut lines = lock(&self.0);
         lines.truncate(LINES_MAX - 1);
         lines.push_front(RecentLine { at_millis: epoch_millis(), level, message });
