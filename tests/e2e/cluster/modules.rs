@@ -62,3 +62,57 @@ fn only_a_single_node_serves_indexes_and_rules() {
     let reply = client.call(["EVAL", "return redis.call('FT.CREATE', KEYS[1])", "1", "i"]).text();
     assert!(reply.contains("a script cannot use FT.CREATE"), "{reply}");
 }
+
+const SCRIPT: [&str; 3] = ["EVAL", "return redis.call(unpack(ARGV))", "0"];
+
+#[test]
+fn an_unknown_write_of_a_script_is_replicated_or_refused() {
+    let Some(cluster) = with_module(at_quorum(Shape::log(1, 2, 1)), start) else { return };
+    let mut client = cluster.client(0);
+    for version in [2, 3] {
+        let text = format!("redis.setresp({version}) return redis.call('QUEUE.TAKE', KEYS[1], {version})");
+        assert_eq!(client.call(["EVAL", &text, "1", "jobs"]), Value::Integer(version));
+    }
+    for mut datastore in cluster.datastores() {
+        until("each replica has the writes", || datastore.ask("GET jobs") == Value::bulk("23"));
+    }
+    let reply = client.call(SCRIPT.into_iter().chain(["QUEUE.CONFIGURE"])).text();
+    assert!(reply.contains("a script cannot use QUEUE.CONFIGURE, which names no key"), "{reply}");
+}
+
+#[test]
+fn a_read_that_would_wait_holds_up_nobody() {
+    let shape = Shape::log(1, 2, 1).line("read_consistency: dc_one");
+    let Some(cluster) = with_module(shape, start) else { return };
+    let mut client = cluster.client(0);
+    assert_eq!(client.ask("SET k v"), Value::ok());
+    for version in ["2", "3"] {
+        client.call(["HELLO", version]);
+        assert_eq!(client.ask("TS.READ series BLOCK 0"), Value::Array(Vec::new()));
+        assert_eq!(cluster.client(0).ask("GET k"), Value::bulk("v"));
+    }
+}
+
+/// The module gives a deadline to each member that begins with `t`, and changes none.
+#[test]
+fn a_member_reaches_the_replicas_with_its_deadline_or_without_any() {
+    let Some(cluster) = with_module(at_quorum(Shape::log(1, 2, 1)), start) else { return };
+    let (leader, mut client) = (cluster.until_led(), cluster.client(0));
+    let [mut origin, mut follower] = [leader, 1 - leader].map(|at| cluster.datastores().remove(at));
+    for (round, prefix) in [(1, &[][..]), (2, &SCRIPT[..])] {
+        // This member has already expired at the follower.
+        origin.ask("SADD a timed");
+        for line in ["SADD a timed lasting", "SADD a timed"] {
+            assert!(!client.call(prefix.iter().copied().chain(line.split(' '))).is_error());
+        }
+        until("the follower has one member", || follower.ask("SMEMBERS a").elements() == [Value::bulk("lasting")]);
+        for line in ["SMOVE a b timed", "SMOVE a b lasting"] {
+            assert_eq!(client.call(prefix.iter().copied().chain(line.split(' '))), Value::Integer(1));
+        }
+        cluster.until_equal();
+        let calls = follower.ask("INFO commandstats").text();
+        for wanted in [format!("spexpireat:calls={round},"), format!("spersist:calls={},", 3 * round)] {
+            assert!(calls.contains(&wanted), "{wanted} {calls}");
+        }
+    }
+}

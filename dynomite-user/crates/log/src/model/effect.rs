@@ -5,6 +5,7 @@ pub mod derived;
 pub mod elements;
 pub mod fields;
 pub mod forms;
+pub mod members;
 pub mod misses;
 pub mod removals;
 mod reply;
@@ -156,14 +157,17 @@ impl Effect {
     pub fn restoring(name: &[u8], dump: Option<&[u8]>) -> Effect {
         let (database, key) = Database::of_name(name);
         let (mut command, mut head) = (Vec::new(), Head::of(Kind::Overwrite));
-        let portable = dump.map(dump::portable);
-        let dump = portable.as_deref();
         match dump {
             _ if name == FUNCTIONS => {
                 head.key_at = 0;
-                encode::command(&[b"FUNCTION", &b"RESTORE"[..], dump.unwrap_or_default(), b"FLUSH"], &mut command);
+                let dump = dump::portable(dump.unwrap_or_default());
+                encode::command(&[b"FUNCTION", &b"RESTORE"[..], &dump, b"FLUSH"], &mut command);
             }
-            Some(dump) => encode::command(&[b"RESTORE", key, b"0", dump, b"REPLACE"], &mut command),
+            Some(dump) => {
+                encode::command(&[b"RESTORE", key, b"0", dump, b"REPLACE"], &mut command);
+                let end = command.len() - b"\r\n$7\r\nREPLACE\r\n".len();
+                dump::make_portable(&mut command[end - dump.len()..end]);
+            }
             None => encode::command(&[b"DEL", key], &mut command),
         }
         Effect { head, database, key: Bytes::copy_from_slice(name), command: command.into() }
@@ -181,8 +185,14 @@ impl Effect {
         }
         let (words, mut command): (Vec<&[u8]>, _) = (Arguments::of(&self.command).collect(), Vec::new());
         let [_, key, time, dump, b"REPLACE"] = words[..] else { return self.command[..].into() };
-        dump::replace(key, dump, &[time], learned::format(), |words| encode::command(words, &mut command));
-        command.into()
+        dump::replace(key, dump, &[time], learned::format(), |sent| {
+            // A long dump that needs no change is not copied.
+            if sent.len() == words.len() && std::ptr::eq(sent[3], dump) {
+                return self.command[..].into();
+            }
+            encode::command(sent, &mut command);
+            command.into()
+        })
     }
 
     pub fn has_key(&self) -> bool {

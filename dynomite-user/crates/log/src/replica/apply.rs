@@ -31,7 +31,7 @@ use crate::context::Context;
 use crate::merge::reduced::Dropped;
 use crate::merge::{Ending, Merged, Setting, Window};
 use crate::model::effect::streams::reads_next_entries;
-use crate::model::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED};
+use crate::model::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED, members};
 use crate::model::entry::Entry;
 use crate::model::position::Vector;
 use crate::model::trouble::Trouble;
@@ -401,6 +401,10 @@ impl Applier<'_> {
             }
             let overwrites = effect.head.kind == Kind::Overwrite && key != FUNCTIONS;
             flight.steps.push(Step::Effect { key: key.clone(), is_concurrent: setting.is_concurrent, overwrites });
+        });
+        members::each_sequel(effect, bare, |words| {
+            flight.batch.push_words(words);
+            flight.steps.push(Step::Ignored);
         });
     }
 

@@ -89,9 +89,19 @@ fn readable_by(dump: &[u8], reader: Option<Format>) -> Cow<'_, [u8]> {
     if oldest == writer {
         return dump.into();
     }
+    let mut dump = dump.to_vec();
+    make_portable(&mut dump);
+    dump.into()
+}
+
+/// Does the same as `portable` without a copy.
+pub fn make_portable(dump: &mut [u8]) {
+    let Some((value, [low, high, checksum @ ..])) = dump.split_last_chunk_mut::<10>() else { return };
+    let writer = Format(u16::from_le_bytes([*low, *high]));
+    let oldest = oldest_format(value.first().copied().unwrap_or(0), writer);
     // The checksum is linear, so it changes by the checksum of the change.
-    let checksum = checksum ^ crc64(&(writer.0 ^ oldest.0).to_le_bytes());
-    [value, &oldest.0.to_le_bytes(), &checksum.to_le_bytes()].concat().into()
+    *checksum = (u64::from_le_bytes(*checksum) ^ crc64(&(writer.0 ^ oldest.0).to_le_bytes())).to_le_bytes();
+    [*low, *high] = oldest.0.to_le_bytes();
 }
 
 /// Passes to `send` the command that replaces a key by a dump of any datastore. Its reply is that of RESTORE.

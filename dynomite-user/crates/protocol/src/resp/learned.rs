@@ -25,6 +25,7 @@ pub(crate) struct Learned {
 
 static ROWS: [OnceLock<Box<Learned>>; ROWS_MAX] = [const { OnceLock::new() }; ROWS_MAX];
 static HAS_FIELD_DEADLINES: AtomicBool = AtomicBool::new(false);
+static HAS_MEMBER_DEADLINES: AtomicBool = AtomicBool::new(false);
 static FORMAT: Mutex<Option<Format>> = Mutex::new(None);
 /// The lock also keeps two callers of `learn` apart.
 static HELLO: Mutex<Vec<u8>> = Mutex::new(Vec::new());
@@ -54,6 +55,11 @@ pub fn has_field_deadlines() -> bool {
     HAS_FIELD_DEADLINES.load(Ordering::Relaxed)
 }
 
+/// Returns true if the members of a set can expire in the present datastore.
+pub fn has_member_deadlines() -> bool {
+    HAS_MEMBER_DEADLINES.load(Ordering::Relaxed)
+}
+
 /// Returns the format of dumps that the present datastore reads.
 pub fn format() -> Option<Format> {
     *lock(&FORMAT)
@@ -69,11 +75,12 @@ pub fn learn(hello: &[u8], commands: &[u8]) -> usize {
     let (mut known_hello, before) = (lock(&HELLO), rows().count());
     hello.clone_into(&mut known_hello);
     *lock(&FORMAT) = Format::of_hello(hello);
-    let mut has_field_deadlines = false;
+    let (mut has_field_deadlines, mut has_member_deadlines) = (false, false);
     for entry in list(commands) {
         let (entry, count) = (list(entry), rows().count());
         let name = entry.first().map_or_else(String::new, |name| text(name).to_lowercase());
         has_field_deadlines |= name == "hpexpiretime";
+        has_member_deadlines |= name == "spexpiretime";
         let is_new = find(name.as_bytes()).is_none() && !CONTAINERS.contains(&name.as_str());
         if let Some(slot) = ROWS.get(count).filter(|_| is_new)
             && let Some(row) = describe(name, &entry, Verb((COMMANDS.len() + count) as u16))
@@ -82,6 +89,7 @@ pub fn learn(hello: &[u8], commands: &[u8]) -> usize {
         }
     }
     HAS_FIELD_DEADLINES.store(has_field_deadlines, Ordering::Relaxed);
+    HAS_MEMBER_DEADLINES.store(has_member_deadlines, Ordering::Relaxed);
     rows().count() - before
 }
 

@@ -22,8 +22,8 @@ pub const TABLE: &[Syntax] = &[
         options: &[("nx", 0), ("xx", 0), ("gt", 0), ("lt", 0), ("ch", 0), ("incr", 0), ("inf", LAST)] },
     Syntax { name: "xadd", from: 2,
         options: &[("maxlen", 1), ("minid", 1), ("limit", 1), ("nomkstream", 0), ("keepref", 0), ("delref", 0), ("acked", 0)] },
-    Syntax { name: "xreadgroup", from: 1,
-        options: &[("group", 2), ("count", 1), ("block", 1), ("noack", 0), ("claim", 1), ("streams", LAST)] },
+    Syntax { name: "xreadgroup", from: 1, options: &[("group", 2), ("count", 1), ("block", 1), ("noack", 0), ("claim", 1),
+        ("maxcount", 1), ("maxsize", 1), ("streams", LAST)] },
     Syntax { name: "increx", from: 2, options: &[("byint", 1), ("lbound", 1), ("ubound", 1), ("saturate", 0), ("enx", 0),
         ("ex", 1), ("px", 1), ("exat", 1), ("pxat", 1), ("persist", 0)] },
     // REDUCE is left out, because its projection may be random.
@@ -95,6 +95,7 @@ mod tests {
             ("xadd k keepref maxlen ~ 5 limit 3 * idmp v", Some(8)),
             ("xadd k maxlen ~ 5 idmp p i * f v", None),
             ("xreadgroup group streams new block 5 streams k >", Some(6)),
+            ("xreadgroup group g c maxcount 5 maxsize 9 streams k >", Some(8)),
             ("xreadgroup group g c block 5 new streams k >", None),
         ] {
             assert_eq!(decoded(line), Some((at, at.is_none())), "{line}");

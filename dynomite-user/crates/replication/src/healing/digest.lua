@@ -51,7 +51,8 @@ local function scanned(key, kind)
     for at = 1, #reply[2], kind == 'set' and 1 or 2 do
       local name = reply[2][at]
       local deadline = kind == 'hash' and more.deadline and more.deadline(key, name) or -1
-      parts[name] = parts[name] or kind == 'set' and text(name) or text({name, reply[2][at + 1], deadline})
+      local ends = kind == 'set' and more.member_deadline and more.member_deadline(key, name)
+      parts[name] = parts[name] or kind == 'set' and text(ends and {name, ends} or name) or text({name, reply[2][at + 1], deadline})
     end
     cursor, step = reply[1], math.min(2 * step, STEP_MAX)
   until cursor == '0' or bytes > BYTES_MAX

@@ -3,6 +3,13 @@ local more = {}
 if redis.REDIS_VERSION_NUM >= 0x70400 or (redis.VALKEY_VERSION_NUM or 0) >= 0x90000 then
   more.deadline = function(key, field) return redis.call('HPEXPIRETIME', key, 'FIELDS', 1, field)[1] end
 end
+if pcall(redis.acl_check_cmd, 'SPEXPIRETIME', '', 'MEMBERS', 1, '') then
+  -- Returns the deadline of a set's member, if it has one.
+  more.member_deadline = function(key, member)
+    local deadline = redis.call('SPEXPIRETIME', key, 'MEMBERS', 1, member)[1]
+    return deadline >= 0 and deadline
+  end
+end
 -- Returns the parts of a value of any other type, whose order does not matter. A large value has none.
 more.parts = function(key, kind, max)
   local memory, parts = redis.pcall('MEMORY', 'USAGE', key), {}

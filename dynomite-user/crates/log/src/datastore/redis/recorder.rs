@@ -51,6 +51,7 @@ impl Recorder {
         let prefix = |tail: &str| {
             let record = include_str!("recorder/record.lua").replace("@GENERAL@", include_str!("recorder/general.lua"));
             let record = record.replace("@REMOVED@", removals::FUNCTION);
+            let record = record.replace("@MEMBERS@", include_str!("../../model/effect/members.lua"));
             let record = record.replace("@RESULT@", include_str!("../../model/effect/result.lua"));
             let record = record.replace("@OWNERS_FUNCTION@", &owners::function());
             let lines = record.lines().chain(tail.lines()).map(str::trim);

@@ -41,10 +41,10 @@ pub fn with_reading(key: &[u8], fields: &[&[u8]], act: impl FnOnce(&[&[u8]])) {
     act(&[&[b"HPEXPIRETIME", key, b"FIELDS", fields.len().to_string().as_bytes()], fields].concat());
 }
 
-/// Returns the deadline that an effect gives a field.
+/// Returns the deadline that an effect gives a field or a member.
 pub(super) fn deadline_in(command: &[u8]) -> Option<u64> {
     let mut words = Arguments::of(command);
-    words.next().filter(|name| *name == b"HPEXPIREAT")?;
+    words.next().filter(|name| matches!(*name, b"HPEXPIREAT" | b"SPEXPIREAT"))?;
     u64::try_from(canonical(words.nth(1)?)?).ok()
 }
 

@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 
 use super::misses::{self, Evicting};
 use super::{
-    ABSENT, Effect, Head, Kind, UNPROBED, Value, derived, fields, integer, removals, streams, write_deadline,
+    ABSENT, Effect, Head, Kind, UNPROBED, Value, derived, fields, integer, members, removals, streams, write_deadline,
     write_flush,
 };
 
@@ -39,6 +39,7 @@ pub enum Form {
     RemoveRange,
     /// LREM. The reply has the number of removed elements.
     RemoveValue,
+    AddMembers,
     MoveMember,
     MoveElement,
     StreamAdd,
@@ -79,7 +80,8 @@ pub const FORMS: &[(Form, &str)] = &[
     (Form::FieldAdd(Kind::HashAdd), "hincrby"),
     (Form::FieldAdd(Kind::Other), "hincrbyfloat"),
     (Form::Fields, "hexpire hpexpire hexpireat hpexpireat hpersist hgetex hsetex hgetdel"),
-    (Form::Same(Kind::SetMember), "sadd srem"),
+    (Form::AddMembers, "sadd"),
+    (Form::Same(Kind::SetMember), "srem"),
     (Form::SortedAdd, "zadd"),
     (Form::Same(Kind::SortedDelete), "zrem"),
     (Form::Same(Kind::Other),
@@ -222,7 +224,8 @@ pub struct Execution<'a> {
     /// The reply to PEXPIRETIME after the command.
     pub deadline: Option<i64>,
     pub dump: Option<&'a [u8]>,
-    /// Numbers from before and after the command: the deadlines of `fields::observed`, or the consumers of each probed key.
+    /// Numbers from before and after the command: the deadlines of `fields::observed` or `members::observed`, or the
+    /// consumers of each probed key.
     pub numbers: [Vec<i64>; 2],
     /// The lists that `removals::FUNCTION` has returned before the command.
     pub removed: Vec<Vec<&'a [u8]>>,
@@ -257,6 +260,7 @@ impl Execution<'_> {
                 }
                 self.head(kind, key).write(request.frame, out);
             }
+            Form::AddMembers => members::write_addition(&mut self, key, out),
             Form::Fields => return fields::write_effects(&mut self, key, out).is_some(),
             // The caller compares the keys, unless it lacks their values.
             Form::Changes => return false,
@@ -316,10 +320,7 @@ impl Execution<'_> {
                 self.head(Kind::Other, key).write_words(&[b"LREM", key, count.to_string().as_bytes(), words[3]], out);
             }
             Form::MoveMember if words[1] == words[2] => {}
-            Form::MoveMember => {
-                self.head(Kind::SetMember, words[2]).write_words(&[b"SADD", words[2], words[3]], out);
-                self.head(Kind::SetMember, key).write_words(&[b"SREM", key, words[3]], out);
-            }
+            Form::MoveMember => members::write_move(self, [key, words[2], words[3]], out),
             // The push comes first, so that a list that is rotated never becomes empty and keeps its deadline.
             Form::MoveElement => {
                 let Some(element) = Value::of(self.reply).text() else { return Some(()) };
@@ -436,7 +437,7 @@ pub fn needs_leader(request: &Request<'_>) -> bool {
         Form::Delete => request.command.replay().is_some(),
         // EXPIRE and its relatives have a condition behind the time.
         Form::Deadline => request.args > 3 && request.command.name != "getex",
-        Form::SetValue(_) | Form::SetMany | Form::Flush | Form::Message => false,
+        Form::SetValue(_) | Form::SetMany | Form::AddMembers | Form::Flush | Form::Message => false,
         _ => true,
     }
 }

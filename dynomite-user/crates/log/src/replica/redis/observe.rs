@@ -11,7 +11,7 @@ use crate::datastore::eviction::Eviction;
 use crate::model::call::Call;
 use crate::model::effect::forms::{After, Execution, Form, is_repeated_change, write_value};
 use crate::model::effect::{
-    ABSENT, Head, Kind, UNPROBED, Value, consumers, derived, fields, integer, misses, unchanged,
+    ABSENT, Head, Kind, UNPROBED, Value, consumers, derived, fields, integer, members, misses, unchanged,
 };
 use crate::repair::key::Cause;
 use crate::repair::queue::Queue;
@@ -22,6 +22,7 @@ pub struct Observed {
     form: Form,
     is_resp3: bool,
     has_fields: bool,
+    has_members: bool,
     has_sources: bool,
     has_scores: bool,
 }
@@ -40,16 +41,23 @@ pub fn plan_command(request: &Request<'_>, form: Form, call: &Call, batch: &mut 
         if form == Form::Nothing && call.has_writes {
             batch.allow_dropping();
         }
-        return Observed { form, is_resp3, has_fields: false, has_sources: false, has_scores: false };
+        return Observed {
+            form,
+            is_resp3,
+            has_fields: false,
+            has_members: false,
+            has_sources: false,
+            has_scores: false,
+        };
     }
     let (key, fields) = (request.key.unwrap_or_default(), fields::observed(form, request));
     let count_consumers =
         |batch: &mut Batch| request.keys().for_each(|key| batch.push_words(&[b"XINFO", b"GROUPS", key]));
     let is_watched = !cx.watches.is_empty() && cx.watches.guards(&call.database().name(key));
-    let members = if is_watched { unchanged::scored_members(request) } else { Vec::new() };
+    let scored = if is_watched { unchanged::scored_members(request) } else { Vec::new() };
     let read_scores = |batch: &mut Batch| {
-        if !members.is_empty() {
-            batch.push_words(&[&[b"ZMSCORE", key], &members[..]].concat());
+        if !scored.is_empty() {
+            batch.push_words(&[&[b"ZMSCORE", key], &scored[..]].concat());
         }
     };
     read_scores(batch);
@@ -87,6 +95,11 @@ pub fn plan_command(request: &Request<'_>, form: Form, call: &Call, batch: &mut 
             batch.push_words(&[b"HELLO", b"2"]);
         }
     }
+    let added = members::observed(form, request);
+    if let Some((key, added)) = &added {
+        members::with_command(b"SPEXPIRETIME", key, added, |words| batch.push_words(words));
+    }
+    let has_members = added.is_some();
     match form.after(request) {
         After::Nothing if form == Form::Changes => request.keys().for_each(|key| push_dump(key, batch)),
         After::Nothing if form == Form::Fields && !fields.is_empty() => {
@@ -102,8 +115,8 @@ pub fn plan_command(request: &Request<'_>, form: Form, call: &Call, batch: &mut 
         }
     }
     read_scores(batch);
-    let (has_fields, has_sources, has_scores) = (!fields.is_empty(), !sources.is_empty(), !members.is_empty());
-    Observed { form, is_resp3, has_fields, has_sources, has_scores }
+    let (has_fields, has_sources, has_scores) = (!fields.is_empty(), !sources.is_empty(), !scored.is_empty());
+    Observed { form, is_resp3, has_fields, has_members, has_sources, has_scores }
 }
 
 fn take_reply<'a>(replies: &mut Frames<'a>, is_resp3: bool) -> &'a [u8] {
@@ -116,7 +129,7 @@ pub fn complete_command<'a>(
     eviction: &Eviction,
     queue: &mut Queue,
     (request, database): (&Request<'_>, Database),
-    Observed { form, is_resp3, has_fields, has_sources, has_scores }: Observed,
+    Observed { form, is_resp3, has_fields, has_members, has_sources, has_scores }: Observed,
     replies: &mut Frames<'a>,
     effects: &mut Vec<u8>,
     cx: &mut Context,
@@ -142,7 +155,7 @@ pub fn complete_command<'a>(
     for key in has_sources.then(|| derived::sources(request)).into_iter().flatten() {
         probes.push((key, integer(replies.take_one()).unwrap_or(UNPROBED)));
     }
-    let take_numbers = |replies: &mut Frames<'_>, has_fields: bool| match has_fields {
+    let take_numbers = |replies: &mut Frames<'_>, has_deadlines: bool| match has_deadlines {
         true => Value::of(replies.take_one()).integers(),
         false if form.names_consumer() => request.keys().map(|_| consumers(replies.take_one())).collect(),
         false => Vec::new(),
@@ -153,7 +166,7 @@ pub fn complete_command<'a>(
         _ => Vec::new(),
     };
     let (reply, after) = (take_reply(replies, is_resp3), form.after(request));
-    let numbers = [before, take_numbers(replies, has_fields && form == Form::Fields)];
+    let numbers = [before, take_numbers(replies, has_fields && form == Form::Fields || has_members)];
     let deadline = if after == After::Nothing { None } else { integer(replies.take_one()) };
     let dump = if let After::Value(_) = after { Value::of(replies.take_one()).text() } else { None };
     // Another shard of this node may have made the change, and the replicas of this one need it all the same.

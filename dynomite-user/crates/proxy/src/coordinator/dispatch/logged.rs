@@ -178,6 +178,8 @@ impl Coordinator {
                     || state.logged.outstanding > 0
                     || state.levels.of(request) != ConsistencyLevel::DcOne
                     || command.runs_script()
+                    // A module's read may wait, and would hold up a shared connection. The writer's transaction forbids that.
+                    || command.has(Flags::LEARNED)
                     || shows_polls(request)
                     || request.protocol == Protocol::Memcache && dynomite_log::needs_leader(request)
                     || state.watched_token().is_some()

@@ -85,6 +85,7 @@ fn letters(command: &Command) -> [u8; 2] {
         Form::Stored => b's',
         Form::RemoveRange => b'r',
         Form::FieldAdd(_) => b'a',
+        Form::AddMembers | Form::MoveMember => b'm',
         _ if form.names_consumer() => b'c',
         _ => b'-',
     };

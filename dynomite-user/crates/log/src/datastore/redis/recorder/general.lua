@@ -43,8 +43,17 @@ local function dyno_fields(after, words)
   local reply = has_deadlines and #fields > 0 and redis.pcall('HPEXPIRETIME', words[2], 'FIELDS', #fields, unpack(fields))
   return reply and not reply.err and reply or {}
 end
+-- Returns the deadlines of the members that `effect/members.rs` observes.
+local function dyno_members(words)
+  local key, deadlines = string.lower(words[1]) == 'smove' and 3 or 2, {}
+  for at = key + 1, dyno_members_expire() and #words or 0 do
+    deadlines[at - key] = redis.pcall('SPEXPIRETIME', words[key], 'MEMBERS', 1, words[at])[1] or -1
+  end
+  return deadlines
+end
 -- Returns `Execution::numbers`.
 local function dyno_numbers(after, words, probes)
+  if after == 'm' then return dyno_members(words) end
   if after ~= 'c' then return dyno_fields(after, words) end
   local counts = {}
   for at, probe in ipairs(probes) do
@@ -79,9 +88,9 @@ local function dyno_write(call, before, after, ...)
       if word == 'store' or word == 'storedist' then key = record[at + 1] end
     end
     if not key then return call(...) end
-  elseif after == 'a' or after == 'f' or after == 'c' then
+  elseif after == 'a' or after == 'f' or after == 'c' or after == 'm' then
     words = {...}
-    numbers = dyno_numbers(after, words, before == '1' and {probes} or probes)
+    numbers = after ~= 'm' and dyno_numbers(after, words, before == '1' and {probes} or probes)
   elseif after == 'r' then
     record[3] = {false, false, false, false, dyno_removed(...) or false}
   elseif after ~= '-' and after ~= '~' then
@@ -105,20 +114,37 @@ local function dyno_write(call, before, after, ...)
   dyno_record(record)
   return reply
 end
--- Records each key that the command has changed, as if RESTORE had written it.
+-- `redis.pcall` returns an error, and `redis.call` throws it.
+local function dyno_refuse(call, what)
+  local refusal = {err = 'ERR Dynomite: a script cannot use ' .. what .. ' with replication: log'}
+  return call == redis.pcall and refusal or error(refusal)
+end
+-- Returns true if the datastore gives a command or its subcommand this flag. The packed flags have it in either protocol.
+local function dyno_has_flag(flag, name, first)
+  for _, about in ipairs(redis.pcall('COMMAND', 'INFO', name, name .. '|' .. string.sub(tostring(first), 1, 32))) do
+    if about and string.find(cmsgpack.pack(about[3]), flag, 1, true) then return true end
+  end
+end
+-- Records each key that the command has changed, as if RESTORE had written it. The flags of the keys do not say which ones
+-- may change: XREADGROUP calls its streams read-only.
 local function dyno_changes(call, ...)
-  local keys, before = redis.pcall('COMMAND', 'GETKEYSANDFLAGS', ...), {}
+  if dyno_has_flag('readonly', ...) then return call(...) end
+  local keys, before = redis.pcall('COMMAND', 'GETKEYS', ...), {}
+  -- Redis 7.0 has another error for a command without arguments.
+  if keys.err and (select('#', ...) == 1 or string.find(keys.err, 'no key')) and dyno_has_flag('write', ...) then
+    return dyno_refuse(call, ... .. ', which names no key,')
+  end
   if keys.err then return dyno_write(call, '1', '-', ...) end
   local function read(key) return {redis.call('PEXPIRETIME', key), redis.call('DUMP', key) or false} end
-  for at, key in ipairs(keys) do before[at] = not (key[2][1] and key[2][1].ok == 'RO') and read(key[1]) end
+  for at, key in ipairs(keys) do before[at] = read(key) end
   local reply = call(...)
   for at, key in ipairs(keys) do
-    local after = before[at] and read(key[1])
-    if after and (after[1] ~= before[at][1] or after[1] >= 2 ^ 53 or after[2] ~= before[at][2]) then
-      dyno_record({true, false, after, 'RESTORE', key[1], '0', ''})
-    elseif after and reply == 0 and after[1] == -2 and string.find(' delex delifeq ', ' ' .. string.lower((...)) .. ' ', 1, true) then
+    local after = read(key)
+    if after[1] ~= before[at][1] or after[1] >= 2 ^ 53 or after[2] ~= before[at][2] then
+      dyno_record({true, false, after, 'RESTORE', key, '0', ''})
+    elseif reply == 0 and after[1] == -2 and string.find(' delex delifeq ', ' ' .. string.lower((...)) .. ' ', 1, true) then
       -- `effect/misses.rs` treats both commands in the same way.
-      dyno_record({false, false, false, 'GETDEL', key[1]})
+      dyno_record({false, false, false, 'GETDEL', key})
     end
   end
   return reply
@@ -150,11 +176,6 @@ local function dyno_with_id(at, ...)
   if number > 1e13 then return ... end
   words[at] = millis .. '-' .. number + (own - number) % count
   return unpack(words, 1, select('#', ...))
-end
--- `redis.pcall` returns an error, and `redis.call` throws it.
-local function dyno_refuse(call, what)
-  local refusal = {err = 'ERR Dynomite: a script cannot use ' .. what .. ' with replication: log'}
-  return call == redis.pcall and refusal or error(refusal)
 end
 -- A script has the numbers of clients. The datastore refuses any other argument.
 local function dyno_select(call, name, ...)

@@ -32,6 +32,7 @@ local function dyno_record(record)
   -- The script may change a table that it gets as a reply.
   if is_table or dyno_count == 256 then dyno_pack() end
 end
+@MEMBERS@
 -- A script makes all its functions anew at each call, so those of `general.lua` are made on demand.
 local function dyno_general()
   if not dyno_built then
@@ -79,7 +80,8 @@ local function dyno_recording(throws)
     if type(key) ~= 'string' or dyno_datacenter and form == '1~2' then
       return dyno_general().call(call, ...)
     elseif form == '1--' or form == '1~2' and first == '*' or form == '1-2' and tonumber(first or '')
-      or form == '1a-' and redis.REDIS_VERSION_NUM < 0x70400 and not redis.VALKEY_VERSION_NUM then
+      or form == '1a-' and redis.REDIS_VERSION_NUM < 0x70400 and not redis.VALKEY_VERSION_NUM
+      or form == '1m-' and not dyno_members_expire() then
       probe, reply = ask('PEXPIRETIME', key), call(...)
     elseif first == 'MAXLEN' and second == '~' and (form == '1~2' and fourth == '*' or form == '1~-' and not fourth) then
       probe, reply = ask('PEXPIRETIME', key), call(name, key, first, '=', select(5, ...))
