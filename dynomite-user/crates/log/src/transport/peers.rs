@@ -273,6 +273,14 @@ impl Peers {
         self.peers.get(&id).is_some_and(may_run) && self.lasting_report(id, now).is_none()
     }
 
+    /// Returns true if a node is not heard now, has reported within this time, and may still run.
+    pub fn may_return(&self, id: NodeId, time: Duration, now: Moment) -> bool {
+        let has_reported =
+            |peer: &Peer| peer.reported.is_some_and(|at| now.since(at) < time + self.patience.extension(now));
+        !self.is_reachable(id, now)
+            && self.peers.get(&id).is_some_and(|peer| has_reported(peer) && peer.refused_at < peer.reported)
+    }
+
     /// Returns the last report of a replica, however old it is.
     pub fn last_report(&self, id: NodeId) -> Option<&ReplicaReport> {
         self.peers.get(&id)?.report.replica.as_ref()

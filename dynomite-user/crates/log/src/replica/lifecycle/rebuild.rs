@@ -4,6 +4,8 @@
 //! A long log is fetched but not executed, because the copies contain its writes. The second scan leaves out the keys
 //! that the first one has listed. `source` decides whether a rebuild may begin.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::base::rules::{Rule, invariant};
@@ -27,6 +29,16 @@ use crate::transport::view::View;
 
 /// A log counts as long above this fraction of its limit. A short one is executed, so that subscribers get its messages.
 const LONG_LOG_DIVISOR: usize = 16;
+
+/// A rebuild keeps its progress while its source is silent for less than this.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// Returns true for a source that is silent, and for which a rebuild still waits.
+fn is_awaited(id: NodeId, view: &View) -> bool {
+    view.peers.may_return(id, SILENCE_MAX, view.now)
+        && view.others().any(|member| member.id == id)
+        && view.peers.last_report(id).is_some_and(|report| report.content == Content::Whole)
+}
 
 /// Returns a source that can begin a scan after these entries now.
 fn working_source(after: &Vector, logged: &Vector, view: &View) -> Option<NodeId> {
@@ -115,13 +127,13 @@ impl Replica {
 
     /// The log has dropped entries that the keys copied so far lack.
     pub fn start_rebuild_over(&mut self) {
-        if self.state.phase.is_rebuilding() {
-            tracing::warn!("the rebuild starts again, because the writes during a copy have exceeded log_bytes_max");
-        }
-        self.restart_rebuild();
+        self.restart_rebuild("the writes during a copy have exceeded log_bytes_max");
     }
 
-    fn restart_rebuild(&mut self) {
+    fn restart_rebuild(&mut self, why: &str) {
+        if self.state.phase.is_rebuilding() {
+            tracing::warn!("the rebuild starts again, because {why}");
+        }
         self.state.phase.restart_rebuild(self.markers.last().cloned());
     }
 
@@ -185,7 +197,13 @@ impl Replica {
         }
         let Some(rebuild) = self.state.phase.rebuild_mut() else { return self.find_source(cx) };
         match rebuild {
-            Rebuild::TheirKeys { source, .. } if !cx.is_source(*source) => self.restart_rebuild(),
+            Rebuild::TheirKeys { source, cursor, .. } if !cx.is_source(*source) => {
+                if *cursor == START || !is_awaited(*source, cx) {
+                    let state = if cx.peers.is_reachable(*source, cx.now) { "lacks keys" } else { "does not answer" };
+                    let why = format!("its source {} {state}", cx.ring.name(*source));
+                    self.restart_rebuild(&why);
+                }
+            }
             Rebuild::TheirKeys { source, after, cursor, pull, .. } => {
                 pull.expire(ANSWER_TIMEOUT, |peer| cx.is_source(peer), cx);
                 // A datastore that hangs or refuses writes stays complete, and may never get the entries that the scan needs.
@@ -209,7 +227,9 @@ impl Replica {
                 self.audit.flushes.on_rebuild_ended();
                 self.become_whole(cx);
             }
-            _ if cx.sources().next().is_none() => self.restart_rebuild(),
+            _ if !cx.others().any(|member| cx.is_source(member.id) || is_awaited(member.id, cx)) => {
+                self.restart_rebuild("no complete replica answers");
+            }
             Rebuild::OwnKeys(_) | Rebuild::Finishing => {}
         }
     }
@@ -251,7 +271,7 @@ impl Replica {
             return;
         }
         if *session.get_or_insert(theirs) != theirs {
-            return self.restart_rebuild();
+            return self.restart_rebuild("its source has connected to its datastore again");
         }
         // A datastore whose clock is ahead lists too few keys. This one then lacks them too, until a better source is there.
         let ahead_until = cx.peers.last_report(*source).map_or(0, |report| report.history.ahead_until);
