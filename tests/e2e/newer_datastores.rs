@@ -38,6 +38,7 @@ const LINES: &[&str] = &[
     "XADD {t}x KEEPREF MAXLEN ~ 100 3-1 f v",
     "XGROUP CREATE {t}x g 0",
     "XREADGROUP GROUP g c COUNT 2 STREAMS {t}x >",
+    "XREADGROUP GROUP g c MAXCOUNT 1 MAXSIZE 1000 STREAMS {t}x >",
     "XACKDEL {t}x g IDS 1 1-1",
     "XDELEX {t}x DELREF IDS 1 3-1",
     "VADD {t}v VALUES 2 1 0 one",
@@ -380,4 +381,25 @@ fn an_acl_file_may_name_every_command_and_category_of_a_newer_datastore() {
         assert!(!client.ask("HTTL h FIELDS 1 f").is_error());
         assert!(client.ask("HPTTL h FIELDS 1 f").text().starts_with("NOPERM"));
     });
+}
+
+/// A full Valkey 9.2 refuses SCRIPT LOAD, as the ACL does here.
+#[test]
+fn a_script_frees_the_memory_of_a_datastore_that_loads_none() {
+    let Some(cluster) = start(Shape::log(1, 2, 1), "dc_quorum") else { return };
+    cluster.until_led();
+    let mut client = cluster.client(0);
+    assert_eq!(client.ask("MSET {t}a 1 {t}b 2"), Value::ok());
+    for mut datastore in cluster.datastores() {
+        for line in ["CONFIG SET maxmemory 1", "ACL SETUSER default -script|load"] {
+            assert_eq!(datastore.ask(line), Value::ok());
+        }
+    }
+    assert_eq!(client.call(["EVAL_RO", "return redis.call('GET', KEYS[1])", "1", "{t}a"]), Value::bulk("1"));
+    for key in ["{t}a", "{t}b"] {
+        assert_eq!(client.call(["EVAL", "return redis.call('DEL', KEYS[1])", "1", key]), Value::Integer(1));
+    }
+    for mut datastore in cluster.datastores() {
+        until("each replica has freed the memory", || datastore.ask("DBSIZE") == Value::Integer(0));
+    }
 }

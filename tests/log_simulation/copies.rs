@@ -139,3 +139,50 @@ fn a_key_comes_from_the_replica_that_a_comparison_has_chosen() {
     world.run(1500);
     assert_eq!(world.nodes[follower].datastore.ask(&[b"GET", b"odd"], millis), [source.to_string()]);
 }
+
+#[test]
+fn a_source_reads_few_large_values_at_once_after_many_small_ones() {
+    let (mut world, leader, follower) = start(0);
+    world.nodes.iter_mut().for_each(|node| node.dump_millis = 0);
+    let (source, millis, large) = (3 - leader - follower, world.wall_millis(0), vec![b'v'; 400_000]);
+    for at in [leader, source] {
+        for key in 0..3100 {
+            let value = if key < 3000 { b"1" } else { &large[..] };
+            world.nodes[at].datastore.ask(&[b"SET", format!("k{key:04}").as_bytes(), value], millis);
+        }
+    }
+    assert!(writer(&mut world, follower).rebuild());
+    let step = |_| {
+        let before = world.nodes[source].work.bytes;
+        world.step();
+        world.nodes[source].work.bytes - before
+    };
+    let bytes: Vec<u64> = (0..5000).map(step).collect();
+    // The count has each value twice: as the reply within a script, and as the script's reply.
+    assert!(
+        bytes.iter().sum::<u64>() > 40_000_000 && bytes.iter().max() < Some(&10_000_000),
+        "{:?}",
+        bytes.iter().max()
+    );
+    assert_eq!(keys(&mut world).len(), 3101);
+}
+
+#[test]
+fn a_rebuild_keeps_its_progress_while_it_hears_nobody() {
+    let (mut world, leader, follower) = start(0);
+    world.nodes.iter_mut().for_each(|node| node.dump_millis = 500);
+    let pairs: String = (0..12_000).map(|key| format!(" {{a}}{key} 1")).collect();
+    world.send(leader, 0, &words(&format!("MSET{pairs}")));
+    world.run(5000);
+    let before = writer(&mut world, follower).status().counts;
+    assert!(writer(&mut world, follower).rebuild());
+    let gaps = (0..20).position(|_| {
+        world.run(3000);
+        let has_ended = writer(&mut world, follower).is_readable();
+        (0..3).filter(|at| *at != follower).for_each(|at| world.nodes[at].paused_until = world.now + 800);
+        has_ended
+    });
+    let counts = writer(&mut world, follower).status().counts;
+    assert!(gaps >= Some(2), "{gaps:?}");
+    assert_eq!((counts.rebuilds - before.rebuilds, counts.keys_copied - before.keys_copied), (1, 12_001));
+}

@@ -107,3 +107,30 @@ fn the_keys_of_a_batch_may_exceed_the_limit_of_a_word_in_the_marker() {
     world.run(2000);
     assert_eq!((replies(&mut world, leader), status(&world, leader).term), (":0\r\n".to_owned(), term));
 }
+
+#[test]
+fn a_result_a_read_and_a_copy_pass_the_limit_of_replies() {
+    for denies_config in [false, true] {
+        let (mut world, leader, [follower, _]) = at_quorum();
+        let limits = Limits { output: MB, denies_config, ..Limits::default() };
+        world.nodes.iter_mut().for_each(|node| node.datastore.limits = limits);
+        world.send(
+            leader,
+            leader,
+            &[request(["SET", "{k}", &large()]), words("COPY {k} {k}2"), words("INCR n")].concat(),
+        );
+        assert_all_have(&mut world, "{k}2", &large());
+        assert_eq!(replies(&mut world, leader), "+OK\r\n:1\r\n:1\r\n");
+
+        world.send(follower, follower, &words("GET {k}2"));
+        world.run(3000);
+        assert!(replies(&mut world, follower) == format!("${}\r\n{}\r\n", large().len(), large()));
+
+        world.kill(follower, true);
+        world.empty_datastore(follower);
+        world.start(follower);
+        world.run(3000);
+        assert_all_have(&mut world, "{k}2", &large());
+        assert_all_have(&mut world, "n", "1");
+    }
+}

@@ -341,7 +341,7 @@ impl World {
             }
             return;
         }
-        let has_dump = |batch: &Vec<u8>| batch.windows(8).any(|word| word == b"\r\nDUMP\r\n");
+        let has_dump = |batch: &Vec<u8>| batch.windows(6).any(|word| word == b"\r\nDUMP");
         if node.dump_millis > 0 && !node.is_dumping && node.to_datastore.front().is_some_and(has_dump) {
             (node.is_dumping, node.dumps) = (true, node.dumps + 1);
             node.datastore_paused_until = self.now + node.dump_millis;
@@ -365,6 +365,10 @@ impl World {
             node.is_dumping = false;
             let (mut replies, work) = node.datastore.serve(&mut node.selected, &batch, millis);
             node.add_work(work, self.now);
+            if node.from_datastore.len() + replies.len() > node.datastore.limits.output {
+                node.to_datastore.clear();
+                return self.close_connection(at);
+            }
             node.from_datastore.append(&mut replies);
             node.replies_at = node.works_until / 1000;
         }

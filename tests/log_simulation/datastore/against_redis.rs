@@ -99,7 +99,7 @@ fn scripts_are_those_of_redis() {
         EVAL `return cmsgpack.pack(0, 127, 128, 256, 65536, 2^32, -1, -32, -33, -129, -32769, -2^31 - 1, 0.5, 0.1, 2^70, true)` 0
         EVAL `return cmsgpack.pack({}, {false, {1, 'a'}}, {ok = 'OK'}, {[2] = 1}, {string.byte(string.rep('a', 16), 1, 16)})` 0
         EVAL `return redis.sha1hex(cmsgpack.pack('\255\0', string.rep('a', 32), string.rep('a', 256), string.rep('a', 65536)))` 0
-        EVAL `return redis.call('COMMAND', 'GETKEYS', 'MSET', 'a', 1, 'b', 2)` 0 ; COMMAND GETKEYSANDFLAGS RENAME a b
+        EVAL `return redis.call('COMMAND', 'GETKEYS', 'MSET', 'a', 1, 'b', 2)` 0
         COMMAND GETKEYS NONE a ; SCRIPT LOAD `return 1` ; EVALSHA E0E1F9FABFC9D4800C877A703B823AC0578FF8DB 0
         SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db a ; SCRIPT FLUSH ; EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
         EVAL_RO `return redis.call('GET', 'k')` 0 ; EVAL_RO `return redis.call('DEL', 'k')` 0

@@ -13,12 +13,22 @@ pub struct Limits {
     pub queue: usize,
     /// The limit for one command of a proxy before the datastore.
     pub command: usize,
+    /// `client-output-buffer-limit`.
+    pub output: usize,
     pub denies_config: bool,
+    pub denies_flushdb: bool,
 }
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { word: 512 << 20, queue: 1 << 30, command: usize::MAX, denies_config: false }
+        Limits {
+            word: 512 << 20,
+            queue: 1 << 30,
+            command: usize::MAX,
+            output: usize::MAX,
+            denies_config: false,
+            denies_flushdb: false,
+        }
     }
 }
 
@@ -43,7 +53,9 @@ impl Limits {
             return Err("NOPERM this user has no permissions to run the 'config|get' command".into());
         }
         let [word, queue] = [self.word, self.queue].map(|limit| limit.to_string());
-        encode::command(&["proto-max-bulk-len", &word, "client-query-buffer-limit", &queue], out);
+        let output = format!("normal {} 0 0 slave 1 1 60 pubsub 1 1 60", self.output % usize::MAX);
+        let names = ["proto-max-bulk-len", "client-query-buffer-limit", "client-output-buffer-limit"];
+        encode::command(&[names[0], &word, names[1], &queue, names[2], &output], out);
         Ok(())
     }
 

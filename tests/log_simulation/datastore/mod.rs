@@ -274,6 +274,7 @@ impl Datastore {
                 self.flush(None);
                 out.extend_from_slice(OK);
             }
+            (b"FLUSHDB", _) if self.limits.denies_flushdb => return Err("NOPERM no permission for 'flushdb'".into()),
             (b"FLUSHDB", _) => {
                 self.flushdb_calls += 1;
                 self.keyspace(*selected).run(b"FLUSHDB", words, millis, out)?;
@@ -283,13 +284,11 @@ impl Datastore {
                 encode::bulk(info.as_bytes(), out);
             }
             (b"CONFIG", [b"GET", b"save"]) => encode::command(&["save", self.saved_at.map_or("", |_| "3600 1")], out),
-            (b"CONFIG", [b"GET", b"proto-max-bulk-len", _]) => self.limits.write(out)?,
+            (b"CONFIG", [b"GET", b"proto-max-bulk-len", ..]) => self.limits.write(out)?,
             (b"GETBIT", [_, offset]) if !self.limits.has_bit(offset) => {
                 return Err("ERR bit offset is not an integer or out of range".into());
             }
-            (b"COMMAND", [what, command @ ..]) if is(what, "getkeys") || is(what, "getkeysandflags") => {
-                write_keys(command, is(what, "getkeysandflags"), out)?;
-            }
+            (b"COMMAND", [what, command @ ..]) if is(what, "getkeys") => write_keys(command, out)?,
             (b"FUNCTION", [b"LIST", ..]) => encode::array_head(0, out),
             (b"FUNCTION", [b"DUMP"]) => encode::bulk(b"none", out),
             (b"FUNCTION", _) => out.extend_from_slice(OK),
@@ -364,24 +363,14 @@ impl Datastore {
 }
 
 /// Answers COMMAND GETKEYS from the table of commands, which other tests compare with a Redis.
-fn write_keys(command: &[&[u8]], with_flags: bool, out: &mut Vec<u8>) -> Result<(), Refused> {
+fn write_keys(command: &[&[u8]], out: &mut Vec<u8>) -> Result<(), Refused> {
     let (mut frame, mut result) = (Vec::new(), Err("ERR Invalid command specified".into()));
     encode::command(command, &mut frame);
     transaction::each(&frame, |request: &Request<'_>| {
         let count = request.keys().count();
         result = if count > 0 { Ok(()) } else { Err("ERR The command has no key arguments".into()) };
         encode::array_head(count, out);
-        for (at, key) in request.keys().enumerate() {
-            if with_flags {
-                let flags = facts::access(request.command, at);
-                encode::array_head(2, out);
-                encode::bulk(key, out);
-                encode::array_head(flags.clone().count(), out);
-                flags.for_each(|flag| encode::status(flag, out));
-            } else {
-                encode::bulk(key, out);
-            }
-        }
+        request.keys().for_each(|key| encode::bulk(key, out));
     });
     result
 }

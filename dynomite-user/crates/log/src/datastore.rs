@@ -3,6 +3,7 @@
 pub mod batch;
 pub mod dump;
 pub mod eviction;
+pub mod greeting;
 pub mod memcached;
 pub mod redis;
 pub mod request;

@@ -14,10 +14,11 @@ mod rereads;
 mod script;
 mod sets;
 pub mod sizes;
+pub mod spills;
 mod stages;
 #[cfg(test)]
 mod tests;
-mod texts;
+pub(super) mod texts;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -35,6 +36,7 @@ use self::commands::{Commands, REUSED_BYTES_MAX};
 use self::long_replies::LongReplies;
 use self::rereads::Rereads;
 use self::sets::Sets;
+use self::spills::{Spill, Spills};
 use self::stages::{Staged, Stages};
 use self::texts::{Texts, is_eval};
 use crate::base::chain::Chain;
@@ -107,6 +109,11 @@ pub struct Batch {
     /// The commands whose long words are sent in parts, and the bytes of those that are refused for their size.
     in_parts: Vec<usize>,
     bytes_left_out: usize,
+    /// `Some`: the datastore limits its replies, so these commands run in scripts that spill long ones.
+    spill: Option<Box<Spill>>,
+    spilling: Vec<usize>,
+    /// `Some`: the batch has run, and its spilled replies are being fetched.
+    spills: Option<Box<Spills>>,
     is_scripted: bool,
     /// The command that writes the open marker of `stages`, if the batch may need one.
     opening: Option<Vec<u8>>,
@@ -232,36 +239,6 @@ impl Batch {
         self.count += 1;
     }
 
-    /// Adds one command for XADDs of one stream that may come behind entries with greater ids. Returns the number of
-    /// commands before it, which only check its permissions.
-    pub fn push_insertion<'a>(&mut self, key: &[u8], xadds: impl Iterator<Item = &'a [u8]>) -> usize {
-        let checks = script::insert_checks(key);
-        checks.iter().for_each(|words| self.push_words(words));
-        let mut words: Vec<Cow<'_, [u8]>> = script::INSERT_HEAD.into_iter().chain([key]).map(Cow::from).collect();
-        for xadd in xadds {
-            words.push((Arguments::of(xadd).count() - 2).to_string().into_bytes().into());
-            words.extend(Arguments::of(xadd).skip(2).map(Cow::from));
-        }
-        self.push_words(&words.iter().map(|word| &word[..]).collect::<Vec<_>>());
-        checks.len()
-    }
-
-    /// Adds a command that returns the elements that this LTRIM or ZREMRANGEBY… is about to remove.
-    pub fn push_removed(&mut self, request: &Request<'_>) {
-        let words = [0, 1, 2, 3].map(|at| request.argument(at).unwrap_or_default());
-        self.push_words([script::REMOVED_HEAD, words].as_flattened());
-    }
-
-    /// Adds a call of `effect/result.lua`.
-    pub fn push_result(&mut self, key: &[u8], sources: &[&[u8]]) {
-        self.push_words(&[&script::RESULT_HEAD[..], &[key], sources].concat());
-    }
-
-    /// Adds a call of `batch/ended.lua`.
-    pub fn push_ended(&mut self, arguments: [&[u8]; 4]) {
-        self.push_words([script::ENDED_HEAD, arguments].as_flattened());
-    }
-
     /// The commands so far apply the writes of other replicas.
     pub fn end_effects(&mut self) {
         self.effects_end = self.count;
@@ -337,16 +314,20 @@ impl Batch {
         if let Some(rereads) = &self.rereads {
             return out.extend_from_slice(rereads.commands());
         }
+        if let Some(spills) = &self.spills {
+            return out.extend_from_slice(spills.commands());
+        }
         if let Some(stages) = &self.stages {
             return out.extend_from_slice(stages.commands());
         }
         (self.received, self.errors) = (0, Vec::new());
-        let is_verbatim = self.is_sent_as_pushed() && self.evals < 2 && self.in_parts.is_empty();
+        let is_verbatim =
+            self.is_sent_as_pushed() && self.evals < 2 && self.in_parts.is_empty() && self.spilling.is_empty();
         if !is_verbatim {
             self.sets = Sets::default();
         }
         if self.is_scripted {
-            return script::write(self.sent().map(|(_, command)| command), out);
+            return script::write(self.sent().map(|(_, command)| command), &self.spill_arguments(1), out);
         }
         if is_verbatim && self.sets.joined() == 0 && self.commands.len() > REUSED_BYTES_MAX {
             out.extend_from_slice(MULTI);
@@ -358,11 +339,14 @@ impl Batch {
         if is_verbatim {
             self.sets.write(&self.commands, out);
         } else {
+            let spill = self.spill_arguments(self.spilling.len());
+            let form = |(at, command)| match at {
+                Some(at) if self.spilling.binary_search(&at).is_ok() => script::of_one(command, &spill).into(),
+                Some(at) if self.in_parts.contains(&at) => script::of_one(command, "").into(),
+                _ => Cow::Borrowed(command),
+            };
             let mut texts = Texts::default();
-            self.sent().for_each(|(at, command)| match at.is_some_and(|at| self.in_parts.contains(&at)) {
-                true => script::write_one(command, out),
-                false => texts.write(command, out),
-            });
+            self.sent().map(form).for_each(|command| texts.write(&command, out));
         }
         out.extend_from_slice(EXEC);
     }
@@ -374,6 +358,11 @@ impl Batch {
         }
         if let Some(rereads) = &mut self.rereads {
             return rereads.receive(inbox);
+        }
+        if let Some(mut spills) = self.spills.take() {
+            let (used, progress) = spills.receive(self, inbox);
+            self.spills = (!matches!(progress, Progress::Executed(_))).then_some(spills);
+            return (used, self.reread_if_rounded(progress));
         }
         if let Some(stages) = &mut self.stages {
             let (used, staged) = stages.receive(inbox, self.opening.is_some());
@@ -410,6 +399,13 @@ impl Batch {
 
     fn on_last_reply<'a>(&mut self, reply: &'a [u8]) -> Progress<'a> {
         let progress = self.on_result(reply);
+        if let (Progress::Executed(replies), Some(_)) = (&progress, &self.spill) {
+            self.spills = Spills::of(self, replies).map(Box::new);
+        }
+        if self.spills.is_some() { Progress::Again } else { self.reread_if_rounded(progress) }
+    }
+
+    fn reread_if_rounded<'a>(&mut self, progress: Progress<'a>) -> Progress<'a> {
         if let (Progress::Executed(replies), true) = (&progress, self.is_scripted) {
             self.rereads = Rereads::of(self, replies).map(Box::new);
         }

@@ -26,6 +26,7 @@ mod server;
 pub(crate) use driver::{Driver, End, Received};
 pub use item::{OWN_KEYS, is_text_key, micros_of_token, write_meta};
 pub use key_lists::{KeyLists, LIST_KEYS, ListLine};
+pub use operation::IF_ROOM;
 pub(crate) use operation::{CALL, CLOCK, WIPE};
 pub use positions::{POSITIONS, first_positions};
 pub use requests::{is_flush_now, reply_for_client};

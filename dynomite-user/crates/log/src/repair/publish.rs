@@ -11,12 +11,12 @@ use super::Repair;
 use super::absence::Absence;
 use super::copies::presence;
 use super::image_rate::{ImageRate, image_delay};
-use super::key::{Cause, Facts};
+use super::key::{Cause, Facts, KeyRepair};
 use super::queue::Exit;
 use super::resolve::{Evidence, Presence, Resolution};
 use crate::context::Context;
 use crate::datastore::batch::{Batch, Frames};
-use crate::datastore::dump::{Dump, push_image, read_dump};
+use crate::datastore::dump::{Dump, Dumps};
 use crate::model::effect::elements::{Collection, Element};
 use crate::model::effect::{ABSENT, Effect, Head, Kind, Value, fields, integer, move_into};
 use crate::model::trouble::Trouble;
@@ -36,12 +36,19 @@ pub struct Publisher {
     rate: ImageRate,
 }
 
-/// A key that a batch reads for its image.
-#[derive(Clone)]
+/// The keys that a batch reads for their images.
+#[derive(Clone, Default)]
 pub struct Imaged {
-    key: Bytes,
-    /// `Some`: the batch reads only these elements, each with its deadline or not.
-    elements: Option<Vec<(Element, bool)>>,
+    whole: Dumps,
+    /// Of each of these keys the batch reads only some elements, each with its deadline or not.
+    partial: Vec<(Bytes, Vec<(Element, bool)>)>,
+}
+
+impl Imaged {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.whole.len() + self.partial.len() == 0
+    }
 }
 
 impl Repair {
@@ -89,14 +96,21 @@ impl Repair {
         self.due_images(view).take(self.keys_per_batch()).cloned().collect()
     }
 
-    /// Adds the commands that read a key, or its due elements.
-    pub fn plan_image(&self, key: Bytes, batch: &mut Batch, view: &View) -> Imaged {
-        let Some(repair) = self.queue.get(&key).filter(|repair| repair.is_partial()) else {
-            push_image(&key, batch, view);
-            return Imaged { key, elements: None };
-        };
+    /// Adds the commands that read these keys, or their due elements.
+    pub fn plan_images(&self, keys: Vec<Bytes>, batch: &mut Batch, view: &View) -> Imaged {
+        let (mut whole, mut partial) = (Vec::new(), Vec::new());
+        for key in keys {
+            match self.queue.get(&key).filter(|repair| repair.is_partial()) {
+                Some(repair) => partial.push((key.clone(), Repair::plan_elements(&key, repair, batch, view))),
+                None => whole.push(key),
+            }
+        }
+        Imaged { whole: Dumps::push(&whole, batch, view), partial }
+    }
+
+    fn plan_elements(key: &[u8], repair: &KeyRepair, batch: &mut Batch, view: &View) -> Vec<(Element, bool)> {
         let count = COMMANDS_MAX.saturating_sub(batch.count()).max(1);
-        let bare = batch.select_for(&key);
+        let bare = batch.select_for(key);
         batch.push_words(&[b"PEXPIRETIME", bare]);
         let mut elements = Vec::new();
         for element in repair.elements_older_than(image_delay(view), view.now).take(count) {
@@ -107,25 +121,27 @@ impl Repair {
             }
             elements.push((element.clone(), may_expire));
         }
-        Imaged { key, elements: Some(elements) }
+        elements
     }
 
-    /// Takes the replies to `plan_image`, and appends the images.
+    /// Takes the replies to `plan_images`, and appends the images.
     pub fn complete_images(
         &mut self,
         state: &ReplicaState,
-        imaged: &[Imaged],
+        imaged: &Imaged,
         absence: Absence,
         replies: &mut Frames<'_>,
         effects: &mut Vec<u8>,
         cx: &mut Context,
     ) {
-        for Imaged { key, elements } in imaged {
-            if let Some(elements) = elements {
-                self.complete_element_reads(key, elements, replies, effects, cx);
-                continue;
-            }
-            let Some(dump) = read_dump(key, replies) else { continue };
+        for (key, elements) in &imaged.partial {
+            self.complete_element_reads(key, elements, replies, effects, cx);
+        }
+        // A key without room stays in the queue.
+        let whole = imaged.whole.read(replies);
+        let count = imaged.partial.len() + whole.len();
+        for (key, dump) in whole {
+            let Some(dump) = dump else { continue };
             // An entry in the same batch may have repaired the key, or have shown that another replica has more.
             if self.queue.trouble(key) != Some(Trouble::Differs) {
                 continue;
@@ -139,7 +155,7 @@ impl Repair {
                 _ => {}
             }
         }
-        self.adapt_portion(imaged.len(), effects.len(), BYTES_WANTED);
+        self.adapt_portion(count, effects.len(), BYTES_WANTED);
     }
 
     fn write_image(&mut self, key: &Bytes, (dump, deadline): Dump<'_>, effects: &mut Vec<u8>, cx: &mut Context) {

@@ -9,7 +9,7 @@ use super::Repair;
 use super::absence::Absence;
 use crate::base::coverage::Branch;
 use crate::datastore::batch::{Batch, Frames};
-use crate::datastore::dump::{Dump, push_image, read_dump};
+use crate::datastore::dump::{Dump, Dumps};
 use crate::datastore::scan::{STEP, Scan};
 use crate::model::position::{NodeId, Vector};
 use crate::model::trouble::Trouble;
@@ -49,7 +49,7 @@ pub enum Served {
 pub struct ServedValues {
     pub peer: NodeId,
     pub id: u64,
-    keys: Vec<Bytes>,
+    dumps: Dumps,
     /// CLIENT NO-TOUCH surrounds the reads, so that they leave the order of eviction as it is.
     is_untouched: bool,
 }
@@ -85,13 +85,15 @@ impl Server {
         self.0.retain(|waiting| is_awaited(waiting.since, view));
     }
 
-    /// A part of a `Want` is answered with these values. Returns true if its rest is dropped.
+    /// A part of a `Want` is answered with these values. Returns true if its rest is dropped, and the peer must
+    /// be told so. A short part tells it by itself.
     pub fn on_given(&mut self, peer: NodeId, request: u64, images: &[Image]) -> bool {
         let is_rest =
             |one: &Waiting| one.peer == peer && matches!(one.message, Message::Want { id, .. } if id == request);
         let Some(at) = self.0.iter().position(is_rest) else { return false };
         self.0[at].given_bytes += images.iter().flat_map(|image| &image.dump).map(Bytes::len).sum::<usize>();
-        self.0[at].given_bytes > GIVEN_BYTES_MAX && self.0.remove(at).is_some()
+        let is_short = images.len() < PART_KEYS;
+        (is_short || self.0[at].given_bytes > GIVEN_BYTES_MAX) && self.0.remove(at).is_some() && !is_short
     }
 }
 
@@ -132,13 +134,11 @@ impl Repair {
                     if is_untouched {
                         batch.push_words(&[b"CLIENT", b"NO-TOUCH", b"ON"]);
                     }
-                    for key in &keys {
-                        push_image(key, batch, view);
-                    }
+                    let dumps = Dumps::push(&keys, batch, view);
                     if is_untouched {
                         batch.push_words(&[b"CLIENT", b"NO-TOUCH", b"OFF"]);
                     }
-                    served.push(Served::Values(ServedValues { peer, id, keys, is_untouched }));
+                    served.push(Served::Values(ServedValues { peer, id, dumps, is_untouched }));
                 }
                 Message::Scan { id, cursor } => {
                     let step = if view.is_near(peer) { STEP } else { FAR_STEP };
@@ -155,26 +155,30 @@ impl Repair {
         served
     }
 
-    /// Returns `None` if the request must wait for the end of an audit.
+    /// Returns the values that have had room. `buffer` may be the memory of the replies.
     pub fn read_values(
         &self,
         served: ServedValues,
         absence: Absence,
-        replies: &mut Frames<'_>,
+        (replies, buffer): (&mut Frames<'_>, &Bytes),
         view: &View,
     ) -> Vec<Image> {
-        let ServedValues { keys, is_untouched, .. } = served;
+        let ServedValues { dumps, is_untouched, .. } = served;
         if is_untouched {
             replies.next();
         }
-        let images = keys.iter().map(|key| self.image_of(key, read_dump(key, replies), absence, view)).collect();
+        let images = dumps
+            .read(replies)
+            .into_iter()
+            .map(|(key, value)| self.image_of(key, value, buffer, absence, view))
+            .collect();
         if is_untouched {
             replies.next();
         }
         images
     }
 
-    fn image_of(&self, key: &Bytes, value: Option<Dump<'_>>, absence: Absence, view: &View) -> Image {
+    fn image_of(&self, key: &Bytes, value: Option<Dump<'_>>, buffer: &Bytes, absence: Absence, view: &View) -> Image {
         // The key may belong to another shard of this node.
         let value = if view.holds(key) { value } else { Some((None, None)) };
         let is_right = value.is_some_and(|(dump, _)| dump.is_some() || absence != Absence::MaybeExpiredEarly);
@@ -183,7 +187,10 @@ impl Repair {
         let (dump, deadline) = if trouble == Some(Trouble::Tainted) { (None, None) } else { value.unwrap_or_default() };
         Image {
             key: key.clone(),
-            dump: dump.map(Bytes::copy_from_slice),
+            dump: dump.map(|dump| match buffer.is_empty() {
+                true => Bytes::copy_from_slice(dump),
+                false => buffer.slice_ref(dump),
+            }),
             deadline,
             trouble,
             extended_to: self.queue.extended_to(key).unwrap_or(0),

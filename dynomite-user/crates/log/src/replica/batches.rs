@@ -166,7 +166,8 @@ impl Replica {
         let transfer = patience::time_for(flight.batch.bytes());
         flight.overdue_at = flight.overdue_at.max(cx.now + SILENCE + batch_limit::grace(flight.costly)) + transfer;
         self.session.transfer_ends_at = self.session.transfer_ends_at.max(cx.now + transfer);
-        if self.markers.needs_marker(&self.session, &flight, cx.now) {
+        let spills_reads = || self.executor.limits.spill(&flight, cx).is_some_and(|spill| spill.covers_clients);
+        if self.markers.needs_marker(&self.session, &flight, cx.now) || spills_reads() {
             self.send_with_marker(&mut flight, cx);
         } else {
             flight.batch.send_reads(&mut cx.out.to_datastore);
@@ -181,6 +182,9 @@ impl Replica {
         if cx.settings.has_memcached() {
             cx.out.to_datastore = flight.batch.take_commands().into();
         } else {
+            if let Some(spill) = self.executor.limits.spill(flight, cx) {
+                flight.batch.set_spill(spill);
+            }
             flight.batch.fit(self.executor.limits.assumed(cx.now));
             flight.batch.send(&mut cx.out.to_datastore);
         }

@@ -113,7 +113,8 @@ pub(crate) enum Message {
         keys: Vec<Bytes>,
         after: Vector,
     },
-    /// `taken`: the entries that the images contain. A long `Want` gets several answers, and an empty one if the rest is too large.
+    /// `taken`: the entries that the images contain. A long `Want` gets several answers. A short or empty one is the
+    /// last, because the rest is too large.
     Images {
         id: u64,
         images: Vec<Image>,
@@ -260,6 +261,9 @@ impl Message {
             Message::Call { call, .. } => if_same(&call.frames, bytes),
             Message::Answer { outcome: Ok(replies), .. } => if_same(&replies.frames, bytes),
             Message::Images { images, .. } => images.iter().find_map(|image| if_same(image.dump.as_ref()?, bytes)),
+            Message::StampedImages { images, .. } => {
+                images.iter().find_map(|(image, _)| if_same(image.dump.as_ref()?, bytes))
+            }
             _ => None,
         }
     }

@@ -1,6 +1,7 @@
 -- Executes commands. Returns their replies.
 -- ARGV: for each command the number of its words, and the words. Then the parts of the long words, whose places are empty.
 -- The last argument has `all`, or `one` for the reply of a single command, and then `PLACE:PARTS` for each long word from the last.
+-- The argument before it is empty, or has the arguments of `spill`.
 -- SPLIT precedes a long command and the number of words that each of its pieces repeats. A piece has whole pairs and triples.
 local function split(head, first, last)
   local sum = 0
@@ -50,10 +51,12 @@ local function execute(first, last)
   if ARGV[first] == 'INSERT' then return insert(ARGV[first + 1], first + 2, last) end
   if ARGV[first] == 'REMOVED' then return dyno_removed(unpack(ARGV, first + 1, last)) end
   if ARGV[first] == 'RESULT' then return dyno_result(unpack(ARGV, first + 1, last)) end
+  if ARGV[first] == 'DUMPS' then return dumps(unpack(ARGV, first + 1, last)) end
   if ARGV[first] == 'ENDED' then return ended(unpack(ARGV, first + 1, last)) end
   return redis.pcall(unpack(ARGV, first, last))
 end
 local plan = table.remove(ARGV)
+local room, part, database, list = string.match(table.remove(ARGV), '(%d+) (%d+) (%d+) (.+)')
 for place, parts in string.gmatch(plan, '(%d+):(%d+)') do
   ARGV[tonumber(place)] = table.concat(ARGV, '', #ARGV - parts + 1)
   for _ = 1, tonumber(parts) do table.remove(ARGV) end
@@ -63,5 +66,6 @@ while at <= #ARGV do
   local last = at + ARGV[at]
   replies[#replies + 1], at = attempt(execute, at + 1, last), last + 1
 end
+if room then spill(replies, tonumber(room), part, database, list) end
 if string.find(plan, '^one') then return replies[1] end
 return replies

@@ -1,6 +1,7 @@
 //! Bounds the memory for the replies of one batch, whose size no request shows. Beyond the limit the batch takes them one by
 //! one, and replaces long ones by an error. It keeps those on which effects depend.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use dynomite_protocol::resp::arguments::Arguments;
@@ -45,6 +46,12 @@ impl LongReplies {
                     self.awaited.pop_front();
                     used += len;
                 }
+                // A reply that must stay leaves the inbox as it comes, so that the memory has it only once.
+                Scanned::Incomplete { .. } if !may_drop => {
+                    let passed = self.scanner.pass_over(rest);
+                    self.kept.extend_from_slice(&rest[..passed]);
+                    return Some(used + passed);
+                }
                 Scanned::Incomplete { need } => {
                     self.is_dropping |= need > room;
                     return Some(if self.is_dropping { used + self.scanner.pass_over(rest) } else { used });
@@ -65,7 +72,7 @@ impl Batch {
             let (count, progress) = self.receive(inbox);
             // The replies so far are copied once more, so the change comes well before the limit.
             let is_long = matches!(progress, Progress::Incomplete) && inbox.len() - count > limit / 4;
-            if !is_long || self.rereads.is_some() || self.stages.is_some() {
+            if !is_long || self.rereads.is_some() || self.spills.is_some() || self.stages.is_some() {
                 return (count, progress);
             }
             let long = self.await_long_replies();
@@ -86,12 +93,20 @@ impl Batch {
             self.read_bytes = Some(0);
             self.received = 0;
         }
-        (used + count, self.receive(&long.kept).1.into_owned())
+        let mut kept = long.kept;
+        let progress = match self.receive(&kept).1 {
+            // The replies are the end of the buffer, which may be too long for a copy.
+            Progress::Executed(Cow::Borrowed(replies)) => {
+                kept.drain(..kept.len() - replies.len());
+                Progress::Executed(kept.into())
+            }
+            other => other.into_owned(),
+        };
+        (used + count, progress)
     }
 
-    /// Returns the state before the first reply. It has the head of a transaction's result.
-    #[cold]
-    fn await_long_replies(&self) -> LongReplies {
+    /// Returns for each command whether an error may replace its reply.
+    pub(super) fn droppable_replies(&self) -> Vec<bool> {
         let rows: Vec<_> = Frames(&self.commands).map(|command| Arguments::of(command).next().and_then(find)).collect();
         let mut may_drop = vec![false; self.count];
         for request in &self.requests {
@@ -102,6 +117,13 @@ impl Batch {
         for at in &self.droppable {
             may_drop[*at] = true;
         }
+        may_drop
+    }
+
+    /// Returns the state before the first reply. It has the head of a transaction's result.
+    #[cold]
+    fn await_long_replies(&self) -> LongReplies {
+        let may_drop = self.droppable_replies();
         let sent = self.sent().map(|(at, _)| at).filter(|at| at.is_none_or(|at| !self.sets.is_joined(at)));
         let mut long = LongReplies {
             awaited: sent.map(|at| at.is_some_and(|at| may_drop[at])).collect(),

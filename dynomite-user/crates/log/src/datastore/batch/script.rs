@@ -1,12 +1,16 @@
-//! The scripts of a batch. The writer has four commands of its own: INSERT, REMOVED, RESULT and ENDED. In a transaction each
-//! is a script. A script cannot call another one, so the script for a datastore that is out of memory knows them all.
+//! The scripts of a batch. The writer has five commands of its own: INSERT, REMOVED, RESULT, ENDED and DUMPS. In a
+//! transaction each is a script. A script cannot call another one, so the script for a datastore that is out of memory
+//! knows them all.
 
+use std::borrow::Cow;
+
+use dynomite_protocol::Request;
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::{encode, facts};
 
-use super::each_request;
 use super::texts::lean;
+use super::{Batch, each_request};
 use crate::model::effect::forms::score_options;
 
 const INSERT: &str = lean!(
@@ -16,27 +20,73 @@ const INSERT: &str = lean!(
     "return attempt(insert, ARGV[2], 3, #ARGV)"
 );
 const REMOVED: &str = lean!(include_str!("../../model/effect/removed.lua"), "return dyno_removed(unpack(ARGV, 2))");
-const RESULT: &str = lean!(include_str!("../../model/effect/result.lua"), "return dyno_result(unpack(ARGV, 2))");
+const RESULT: &str = lean!(
+    include_str!("../../model/effect/members.lua"),
+    include_str!("../../model/effect/result.lua"),
+    "return dyno_result(unpack(ARGV, 2))"
+);
 const ENDED: &str = lean!(include_str!("ended.lua"), "return ended(unpack(ARGV, 2))");
+const DUMPS: &str = lean!("#!lua flags=no-writes\n", include_str!("dumps.lua"), "return dumps(unpack(ARGV, 2))");
 const APPLY: &str = lean!(
     "#!lua flags=allow-oom\n",
     include_str!("attempt.lua"),
     include_str!("insert.lua"),
     include_str!("../../model/effect/removed.lua"),
+    include_str!("../../model/effect/members.lua"),
     include_str!("../../model/effect/result.lua"),
     include_str!("ended.lua"),
+    include_str!("dumps.lua"),
+    include_str!("spill.lua"),
     include_str!("apply.lua")
 );
 
 /// The words that precede the arguments of each of those commands.
-pub const INSERT_HEAD: [&[u8]; 4] = [b"EVAL", INSERT.as_bytes(), b"0", b"INSERT"];
-pub const REMOVED_HEAD: [&[u8]; 4] = [b"EVAL", REMOVED.as_bytes(), b"0", b"REMOVED"];
-pub const RESULT_HEAD: [&[u8]; 4] = [b"EVAL", RESULT.as_bytes(), b"0", b"RESULT"];
-pub const ENDED_HEAD: [&[u8]; 4] = [b"EVAL", ENDED.as_bytes(), b"0", b"ENDED"];
+const INSERT_HEAD: [&[u8]; 4] = [b"EVAL", INSERT.as_bytes(), b"0", b"INSERT"];
+const REMOVED_HEAD: [&[u8]; 4] = [b"EVAL", REMOVED.as_bytes(), b"0", b"REMOVED"];
+const RESULT_HEAD: [&[u8]; 4] = [b"EVAL", RESULT.as_bytes(), b"0", b"RESULT"];
+const ENDED_HEAD: [&[u8]; 4] = [b"EVAL", ENDED.as_bytes(), b"0", b"ENDED"];
+const DUMPS_HEAD: [&[u8]; 4] = [b"EVAL", DUMPS.as_bytes(), b"0", b"DUMPS"];
+
+impl Batch {
+    /// Adds one command for XADDs of one stream that may come behind entries with greater ids. Returns the number of
+    /// commands before it, which only check its permissions.
+    pub fn push_insertion<'a>(&mut self, key: &[u8], xadds: impl Iterator<Item = &'a [u8]>) -> usize {
+        let checks = insert_checks(key);
+        checks.iter().for_each(|words| self.push_words(words));
+        let mut words: Vec<Cow<'_, [u8]>> = INSERT_HEAD.into_iter().chain([key]).map(Cow::from).collect();
+        for xadd in xadds {
+            words.push((Arguments::of(xadd).count() - 2).to_string().into_bytes().into());
+            words.extend(Arguments::of(xadd).skip(2).map(Cow::from));
+        }
+        self.push_words(&words.iter().map(|word| &word[..]).collect::<Vec<_>>());
+        checks.len()
+    }
+
+    /// Adds a command that returns the elements that this LTRIM or ZREMRANGEBY… is about to remove.
+    pub fn push_removed(&mut self, request: &Request<'_>) {
+        let words = [0, 1, 2, 3].map(|at| request.argument(at).unwrap_or_default());
+        self.push_words([REMOVED_HEAD, words].as_flattened());
+    }
+
+    /// Adds a call of `effect/result.lua`.
+    pub fn push_result(&mut self, key: &[u8], sources: &[&[u8]]) {
+        self.push_words(&[&RESULT_HEAD[..], &[key], sources].concat());
+    }
+
+    /// Adds a call of `batch/ended.lua`.
+    pub fn push_ended(&mut self, arguments: [&[u8]; 4]) {
+        self.push_words([ENDED_HEAD, arguments].as_flattened());
+    }
+
+    /// Adds a call of `batch/dumps.lua`.
+    pub fn push_dumps(&mut self, room: usize, keys: &[&[u8]]) {
+        self.push_words(&[&DUMPS_HEAD[..], &[room.to_string().as_bytes()], keys].concat());
+    }
+}
 
 /// Returns the commands of INSERT with arguments that change nothing. A denial of one of them stops the transaction before it
 /// begins, whereas a denial within the script would come after the marker is certain to advance.
-pub fn insert_checks(key: &[u8]) -> [Vec<&[u8]>; 5] {
+fn insert_checks(key: &[u8]) -> [Vec<&[u8]>; 5] {
     [
         vec![b"XADD", key, b"0-0", b"", b""],
         vec![b"XDEL", key, b"0-0"],
@@ -47,9 +97,14 @@ pub fn insert_checks(key: &[u8]) -> [Vec<&[u8]>; 5] {
 }
 
 fn is_own(command: &[u8]) -> bool {
-    [INSERT_HEAD, REMOVED_HEAD, RESULT_HEAD, ENDED_HEAD]
+    [INSERT_HEAD, REMOVED_HEAD, RESULT_HEAD, ENDED_HEAD, DUMPS_HEAD]
         .into_iter()
         .any(|head| Arguments::of(command).take(head.len()).eq(head))
+}
+
+/// Returns true for the writer's own commands that return parts of the data.
+pub fn returns_data(command: &[u8]) -> bool {
+    is_own(command) && matches!(Arguments::of(command).nth(3), Some(b"REMOVED" | b"RESULT" | b"DUMPS"))
 }
 
 /// A longer word is sent in parts of this size, which every datastore takes.
@@ -91,7 +146,7 @@ fn is_switch(command: &[u8]) -> bool {
 }
 
 /// A script passes at most about 8000 words to a command.
-fn is_long(command: &[u8]) -> bool {
+pub fn is_long(command: &[u8]) -> bool {
     Arguments::of(command).nth(7900).is_some() && !is_own(command)
 }
 
@@ -112,17 +167,20 @@ pub fn is_too_long(command: &[u8]) -> bool {
     is_long(command) && head_of(command).is_none()
 }
 
-/// Appends one script that executes these commands, also when the datastore is out of memory.
-pub fn write<'a>(commands: impl Iterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
-    write_as("all", commands, out);
+/// Appends one script that executes these commands, also when the datastore is out of memory. `spill` is empty, or a
+/// result of `Spill::arguments`.
+pub fn write<'a>(commands: impl Iterator<Item = &'a [u8]>, spill: &str, out: &mut Vec<u8>) {
+    write_as("all", commands, spill, out);
 }
 
-/// Appends a script that has the effect and the reply of this command, and no long word.
-pub fn write_one(command: &[u8], out: &mut Vec<u8>) {
-    write_as("one", [command].into_iter(), out);
+/// Returns a script that has the effect and the reply of this command, and no long word.
+pub fn of_one(command: &[u8], spill: &str) -> Vec<u8> {
+    let mut out = Vec::new();
+    write_as("one", [command].into_iter(), spill, &mut out);
+    out
 }
 
-fn write_as<'a>(mode: &str, commands: impl Iterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
+fn write_as<'a>(mode: &str, commands: impl Iterator<Item = &'a [u8]>, spill: &str, out: &mut Vec<u8>) {
     let (mut arguments, mut count, mut parts, mut joins) = (Vec::new(), 0, Vec::new(), Vec::new());
     for command in commands {
         let head = head_of(command).filter(|_| is_long(command)).map(|head| head.to_string());
@@ -141,10 +199,11 @@ fn write_as<'a>(mode: &str, commands: impl Iterator<Item = &'a [u8]>, out: &mut 
             }
         }
     }
-    encode::array_head(4 + count + parts.len(), out);
+    encode::array_head(5 + count + parts.len(), out);
     [b"EVAL", APPLY.as_bytes(), b"0"].iter().for_each(|word| encode::bulk(word, out));
     out.extend_from_slice(&arguments);
     parts.into_iter().for_each(|part| encode::bulk(part, out));
+    encode::bulk(spill.as_bytes(), out);
     joins.reverse();
     encode::bulk((mode.to_owned() + &joins.concat()).as_bytes(), out);
 }

@@ -4,6 +4,8 @@
 //! |---|---|---|---|
 //! | `proto-max-bulk-len` | a word, unless a script passes it on | a script joins the word from parts | is refused |
 //! | `client-query-buffer-limit` | the commands behind MULTI | one script runs the whole batch | is refused |
+//!
+//! `spills` has the limit of the replies.
 
 use dynomite_protocol::resp::arguments::Arguments;
 

@@ -10,8 +10,10 @@
 use std::ops::Range;
 
 use dynomite_protocol::Database;
+use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::encode;
 use dynomite_protocol::resp::head::{ValueHead, number};
+use dynomite_protocol::resp::script_digest::{Sha, sha};
 
 use super::{Batch, Frames, script};
 
@@ -53,6 +55,27 @@ fn elements(reply: &[u8], count: usize) -> Option<Frames<'_>> {
     (usize::try_from(value) == Ok(count)).then_some(Frames(&reply[next..]))
 }
 
+/// Returns the digest and the text of a SCRIPT LOAD.
+fn loaded_by(command: &[u8]) -> Option<(Sha, &[u8])> {
+    let [b"SCRIPT", b"LOAD", text] = Arguments::of(command).take(3).collect::<Vec<_>>()[..] else { return None };
+    Some((sha(text), text))
+}
+
+/// Appends a command that runs in no script. A full Valkey 9.2 refuses SCRIPT LOAD and runs EVAL, so the use of a script
+/// that the batch loads has the text, too.
+fn write_bare(command: &[u8], loads: &[(Sha, &[u8])], out: &mut Vec<u8>) {
+    let mut words: Vec<&[u8]> = Arguments::of(command).collect();
+    let name: &[u8] = match &words[0].to_ascii_uppercase()[..] {
+        b"EVALSHA" => b"EVAL",
+        b"EVALSHA_RO" => b"EVAL_RO",
+        _ => return out.extend_from_slice(command),
+    };
+    if let Some((_, text)) = loads.iter().find(|(digest, _)| words.get(1) == Some(&&digest[..])) {
+        (words[0], words[1]) = (name, text);
+    }
+    encode::command(&words, out);
+}
+
 impl Stages {
     /// Returns `None` if one script can run the whole batch. The commands of `bare` run in none.
     pub fn of(batch: &Batch, bare: &[Range<usize>]) -> Option<Stages> {
@@ -62,22 +85,23 @@ impl Stages {
         let reading_at = sent.iter().position(|(at, _)| *at == Some(batch.marker + 1))?;
         let (before, behind) = sent.split_at(first_count);
         let opening = [sent[reading_at - 1].1, sent[reading_at].1].into_iter().chain(batch.opening.as_deref());
-        let mut commands = Vec::new();
-        script::write(before.iter().map(|(_, command)| *command).chain(opening), &mut commands);
+        let (mut commands, spill) = (Vec::new(), batch.spill_arguments(1));
+        script::write(before.iter().map(|(_, command)| *command).chain(opening), &spill, &mut commands);
 
         // A script's SELECT ends with that script.
         let select_first = batch.databases.select(Database::FIRST);
         let selected = before.iter().rfind(|(at, _)| at.is_none()).map_or(&select_first[..], |(_, command)| command);
         let (mut second, mut parts) = (selected.to_vec(), vec![Part::Selection]);
+        let loads: Vec<_> = behind.iter().filter_map(|(_, command)| loaded_by(command)).collect();
         let is_alone = |at: &Option<usize>| at.is_none_or(is_bare);
         for run in behind.chunk_by(|(one, _), (next, _)| !is_alone(one) && !is_alone(next)) {
             if let [(at, command)] = run
                 && is_alone(at)
             {
-                second.extend_from_slice(command);
+                write_bare(command, &loads, &mut second);
                 parts.push(Part::Command);
             } else {
-                script::write(run.iter().map(|(_, command)| *command), &mut second);
+                script::write(run.iter().map(|(_, command)| *command), &spill, &mut second);
                 parts.push(Part::Script(run.len()));
             }
         }

@@ -17,7 +17,7 @@ macro_rules! lean {
         }
     }};
 }
-pub(super) use lean;
+pub(crate) use lean;
 
 /// Returns the bytes that stay, and their number.
 pub const fn strip<const LEN: usize>(mut text: &[u8]) -> ([u8; LEN], usize) {
@@ -44,16 +44,16 @@ pub fn is_eval(command: &[u8]) -> bool {
 
 /// The texts that a transaction has so far, and the digests of those that it has used again.
 #[derive(Default)]
-pub struct Texts<'a>(Vec<(&'a [u8], Option<Sha>)>);
+pub struct Texts(Vec<(Vec<u8>, Option<Sha>)>);
 
-impl<'a> Texts<'a> {
+impl Texts {
     /// Appends a command. An EVAL of a known text becomes an EVALSHA.
-    pub fn write(&mut self, command: &'a [u8], out: &mut Vec<u8>) {
+    pub fn write(&mut self, command: &[u8], out: &mut Vec<u8>) {
         let Some(text) = is_eval(command).then(|| Arguments::of(command).nth(1)).flatten() else {
             return out.extend_from_slice(command);
         };
         let Some((_, digest)) = self.0.iter_mut().find(|(known, _)| *known == text) else {
-            self.0.push((text, None));
+            self.0.push((text.to_vec(), None));
             return out.extend_from_slice(command);
         };
         let head: [&[u8]; 2] = [b"EVALSHA", digest.get_or_insert_with(|| sha(text))];

@@ -12,7 +12,7 @@ use dynomite_protocol::memcache::reply::is_error;
 use dynomite_protocol::memcache::{Words, pairing, rewrite};
 use dynomite_protocol::{Database, Expect, Kind as Access, Request};
 
-use super::item::{Item, OWN_KEYS, deadline_of, flag_in, seconds_of};
+use super::item::{Item, OWN_KEYS, Times, deadline_of, flag_in};
 use crate::datastore::batch::DROPPED_REPLY;
 use crate::model::effect::{Effect, FUNCTIONS, Head, Kind, Value, write_deadline, write_flush};
 
@@ -31,6 +31,7 @@ pub struct Setting {
     pub token: u64,
     pub now: u64,
     pub item_bytes_max: u64,
+    pub times: Times,
 }
 
 /// A request whose command was sent.
@@ -122,7 +123,8 @@ pub fn must_keep_item(request: &Request<'_>) -> bool {
 
 /// Returns true for `flush_all` without a delay.
 pub fn is_flush_now(request: &Request<'_>) -> bool {
-    request.command.verb.0 == verbs::FLUSH_ALL && request.argument(1).map_or(0, seconds_of) <= 0
+    request.command.verb.0 == verbs::FLUSH_ALL
+        && request.argument(1).is_none_or(|time| Times::Wide.seconds_of(time) <= 0)
 }
 
 /// Converts one of the `Replies` of a call. memcached's own reply is a bulk string there, and the log's are lines.
@@ -280,7 +282,7 @@ fn plan_store(
 ) -> Result<Change, &'static [u8]> {
     let (verb, mut words) = (request.command.verb.0, request.arguments().skip(1));
     let [key, flags, time, _, compared] = [(); 5].map(|()| words.next().unwrap_or_default());
-    let (flags, seconds) = (unsigned(flags).unwrap_or(0) as u32, seconds_of(time));
+    let (flags, seconds) = (unsigned(flags).unwrap_or(0) as u32, setting.times.seconds_of(time));
     let item_bytes = ITEM_OVERHEAD + key.len() + data.len() + if flags == 0 { 0 } else { size_of_val(&flags) };
     if item_bytes as u64 > setting.item_bytes_max && must_keep_item(request) {
         return Err(TOO_LARGE);
@@ -289,7 +291,7 @@ fn plan_store(
     out.extend_from_slice(key);
     push_number(" ", data.len() as u64, out);
     push_number(" F", flags.into(), out);
-    push_number(if seconds < 0 { " T-" } else { " T" }, seconds.max(-1).unsigned_abs().into(), out);
+    push_number(if seconds < 0 { " T-" } else { " T" }, seconds.max(-1).unsigned_abs(), out);
     push_number(" E", setting.token, out);
     match verb {
         verbs::CAS => push_number(" C", unsigned(compared).unwrap_or(0), out),
@@ -308,9 +310,9 @@ fn plan_store(
 }
 
 /// Plans the classic writes without data.
-fn plan_classic(request: &Request<'_>, Setting { token, now, .. }: Setting, out: &mut Vec<u8>) -> Change {
+fn plan_classic(request: &Request<'_>, Setting { token, now, times, .. }: Setting, out: &mut Vec<u8>) -> Change {
     let (form, key) = (row(request.command).form, request.key.unwrap_or_default());
-    let deadline_at = |place| deadline_of(request.argument(place).map_or(0, seconds_of), now);
+    let deadline_at = |place| deadline_of(request.argument(place).map_or(0, |time| times.seconds_of(time)), now);
     match form {
         Form::Delete => super::write_meta("md", key, "", out),
         Form::Arithmetic => {
@@ -323,7 +325,7 @@ fn plan_classic(request: &Request<'_>, Setting { token, now, .. }: Setting, out:
     match form {
         Form::Delete => Change::Deletion,
         Form::Arithmetic => Change::Update(token),
-        Form::Flush => Change::Flush(deadline_at(1).filter(|_| !is_flush_now(request))),
+        Form::Flush => Change::Flush((!is_flush_now(request)).then(|| deadline_at(1).unwrap_or(now))),
         _ => Change::Touch(Some(deadline_at(if form == Form::Touch { 2 } else { 1 }))),
     }
 }
@@ -339,7 +341,7 @@ fn plan_meta(request: &Request<'_>, data: Bytes, setting: Setting, out: &mut Vec
         out.splice(start + end..start + end, format!(" E{}", setting.token).into_bytes());
     }
     let token = flag(b'E').and_then(unsigned).unwrap_or(setting.token);
-    let deadline = flag(b'T').map(|time| deadline_of(seconds_of(time), setting.now));
+    let deadline = flag(b'T').map(|time| deadline_of(setting.times.seconds_of(time), setting.now));
     Ok(match (request.command.name, flag(b'I').or(flag(b'x')), flag(b'M')) {
         ("mg", ..) => Change::Touch(deadline),
         ("md", None, _) => Change::Deletion,

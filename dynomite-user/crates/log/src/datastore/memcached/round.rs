@@ -16,12 +16,13 @@ use bytes::Bytes;
 use dynomite_protocol::memcache::ReplyScanner;
 use dynomite_protocol::resp::encode;
 
-use super::item::{self, Item, Tokens, expiry_of, is_client_key, is_text_key, write_meta};
-use super::operation::{Operation, Operations};
+use super::item::{self, Item, Times, Tokens, is_client_key, is_text_key, write_meta};
+use super::operation::{Operation, Operations, Wanted};
 use super::positions::{POSITIONS, Positions};
 use super::requests::{Sent, Setting, must_keep_item, uses_token};
 use super::server::{SERVER_QUESTIONS, Server};
 use crate::datastore::batch::each_request;
+use crate::datastore::dump::room_for_values;
 
 /// A condition that no item meets.
 const NO_TOKEN: &str = " C9223372036854775783";
@@ -65,7 +66,7 @@ enum Awaited {
     Read {
         slot: usize,
         key: Bytes,
-        with_value: bool,
+        wanted: Wanted,
     },
     Exists(usize),
     Count(usize),
@@ -90,6 +91,7 @@ enum Awaited {
 struct Exchange {
     commands: Vec<u8>,
     awaited: VecDeque<Awaited>,
+    times: Times,
 }
 
 /// The way in which another client of memcached has removed the markers.
@@ -106,6 +108,8 @@ pub struct Round {
     scanner: ReplyScanner,
     /// The size of the replies to clients so far.
     reply_bytes: usize,
+    /// The bytes of values that the round still reads for other replicas.
+    room_for_values: usize,
     /// The start of the next reply was dropped.
     is_dropping: bool,
     next: Exchange,
@@ -143,13 +147,13 @@ impl Exchange {
     }
 
     fn put(&mut self, key: &Bytes, item: Option<Item<'_>>, deadline: Option<u64>, now: u64) {
-        let Some((item, expiry)) = item.zip(expiry_of(deadline, now)) else { return self.delete(key) };
+        let Some((item, expiry)) = item.zip(self.times.expiry_of(deadline, now)) else { return self.delete(key) };
         let commands = item.write_put(key, expiry, &mut self.commands);
         self.awaited.extend((0..commands).map(|_| Awaited::Write(key.clone())));
     }
 
     fn touch(&mut self, slot: usize, key: &Bytes, deadline: Option<u64>, now: u64) {
-        match expiry_of(deadline, now) {
+        match self.times.expiry_of(deadline, now) {
             None => self.delete(key),
             Some(expiry) if is_text_key(key) => {
                 write_meta("touch", key, &format!(" {expiry}"), self.add(Awaited::Touch(slot)));
@@ -170,6 +174,8 @@ impl Round {
         out: &mut Vec<u8>,
     ) -> Round {
         let mut round = Round::default();
+        round.room_for_values = room_for_values(connection.reply_bytes_max);
+        round.next.times = connection.server.times;
         round.next.commands.reserve(512 + batches.iter().map(|batch| batch.len() * 5 / 4).sum::<usize>());
         connection.positions.begin_round();
         for batch in batches {
@@ -223,8 +229,8 @@ impl Round {
                     backed_up.insert(frames.slice_ref(key));
                     item::write_fetch(key, self.next.add(Awaited::Backup(frames.slice_ref(key))));
                 }
-                let setting =
-                    Setting { token: tokens.next(now), now, item_bytes_max: connection.server.item_bytes_max };
+                let Server { item_bytes_max, times, .. } = connection.server;
+                let setting = Setting { token: tokens.next(now), now, item_bytes_max, times };
                 self.next.awaited.push_back(match Sent::plan(request, &frames, setting, &mut self.next.commands) {
                     Ok(sent) => {
                         counted.extend(sent.is_arithmetic().then(|| sent.key.clone()));
@@ -261,17 +267,17 @@ impl Round {
                 next.add(Awaited::Clock(slot)).extend(SERVER_QUESTIONS[0]);
             }
             Operation::FlushAt(at) => {
-                let command = positions.schedule_flush(at, now).map(|time| format!("flush_all {time}\r\n"));
+                let command = positions.schedule_flush(at, now, next.times).map(|time| format!("flush_all {time}\r\n"));
                 command.into_iter().for_each(|command| next.add(Awaited::Flush(slot)).extend(command.bytes()));
             }
             Operation::ReadFlushTime => {
                 encode::bulk(positions.flush_at().map(u64::to_le_bytes).as_slice().as_flattened(), &mut made);
             }
-            Operation::Read { key, with_value } => {
+            Operation::Read { key, wanted } => {
                 if let Some(key) = valid(key) {
-                    item::write_fetch(&key, next.add(Awaited::Read { slot, key: key.clone(), with_value }));
+                    item::write_fetch(&key, next.add(Awaited::Read { slot, key: key.clone(), wanted }));
                 }
-                return Slot::Fixed(if with_value { b":-2\r\n$-1\r\n" } else { b":-2\r\n" });
+                return Slot::Fixed(if wanted == Wanted::Nothing { b":-2\r\n" } else { b":-2\r\n$-1\r\n" });
             }
             Operation::Exists(key) => {
                 // `mg` would count as a hit or a miss, and could win the right to compute the item again.
@@ -304,8 +310,8 @@ impl Round {
 
     fn send(&mut self, out: &mut Vec<u8>) {
         self.next.add(Awaited::End).extend(b"mn\r\n");
-        let Exchange { mut commands, awaited } = std::mem::take(&mut self.next);
-        self.awaited = awaited;
+        let mut commands = std::mem::take(&mut self.next.commands);
+        self.awaited = std::mem::take(&mut self.next.awaited);
         if out.is_empty() { *out = commands } else { out.append(&mut commands) }
     }
 }

@@ -3,10 +3,13 @@
 use dynomite_protocol::memcache::Words;
 use dynomite_protocol::memcache::line::unsigned;
 
+use super::item::Times;
+
 /// `Server::of` reads the replies to these requests.
 pub const SERVER_QUESTIONS: [&[u8]; 2] = [b"stats\r\n", b"stats settings\r\n"];
 /// The first version whose meta commands take a cas token (`E`).
 const VERSION_MIN: [u64; 3] = [1, 6, 27];
+const VERSION_OF_WIDE_TIMES: [u64; 3] = [1, 6, 47];
 /// The settings that must not be `no`, each with the option that turns it off.
 const NEEDED: [(&str, &str); 3] = [
     ("cas_enabled", "has no cas tokens (-C)"),
@@ -29,6 +32,7 @@ pub struct Server {
     pub(crate) flushes: u64,
     pub(crate) forbids_flush: bool,
     pub(crate) item_bytes_max: u64,
+    pub(crate) times: Times,
 }
 
 fn stat<'a>(stats: &'a [u8], name: &str) -> Option<&'a [u8]> {
@@ -38,13 +42,17 @@ fn stat<'a>(stats: &'a [u8], name: &str) -> Option<&'a [u8]> {
     })
 }
 
+fn is_before(version: &[u8], other: [u64; 3]) -> bool {
+    version.split(|byte| !byte.is_ascii_digit()).map_while(unsigned).lt(other)
+}
+
 impl Server {
     pub fn of(stats: &[u8], settings: &[u8]) -> Server {
         let is_off = |name| stat(settings, name) == Some(b"no");
         let number = |name| stat(stats, name).and_then(unsigned).unwrap_or(0);
         let refusal = match stat(stats, "version") {
             None => Some("the datastore refuses `stats`".to_owned()),
-            Some(version) if version.split(|byte| !byte.is_ascii_digit()).map_while(unsigned).lt(VERSION_MIN) => {
+            Some(version) if is_before(version, VERSION_MIN) => {
                 Some(format!("memcached {} is too old: the log needs 1.6.27 or later", version.escape_ascii()))
             }
             Some(_) => NEEDED.iter().find(|(name, _)| is_off(name)).map(|(_, why)| format!("memcached {why}")),
@@ -59,6 +67,10 @@ impl Server {
             flushes: number("cmd_flush"),
             forbids_flush: is_off("flush_enabled"),
             item_bytes_max: stat(settings, "item_size_max").and_then(unsigned).unwrap_or(u64::MAX),
+            times: match stat(stats, "version") {
+                Some(version) if !is_before(version, VERSION_OF_WIDE_TIMES) => Times::Wide,
+                _ => Times::Narrow,
+            },
         }
     }
 }
@@ -66,6 +78,12 @@ impl Server {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_version_says_which_times_memcached_takes() {
+        let times = |version| Server::of(format!("STAT version {version}\r\nEND\r\n").as_bytes(), b"").times;
+        assert_eq!(["1.6.46", "1.6.47", "1.7.0"].map(times), [Times::Narrow, Times::Wide, Times::Wide]);
+    }
 
     #[test]
     fn a_refusal_names_the_version_or_the_option() {

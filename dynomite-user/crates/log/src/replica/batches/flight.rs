@@ -35,7 +35,7 @@ pub struct Flight {
     pub flush_check: FlushCheck,
     pub readings: Vec<Reading>,
     /// The keys of which this replica logs an image.
-    pub imaged: Vec<Imaged>,
+    pub imaged: Imaged,
     pub jobs: Vec<Running>,
     /// The number of clients that the jobs serve.
     pub clients: usize,
@@ -44,6 +44,8 @@ pub struct Flight {
     /// Buffers for the replies of all jobs, and for those of one.
     pub answers: Vec<Replies>,
     pub replies: Vec<u8>,
+    /// The memory of long replies to the batch, which a message may keep instead of a copy.
+    pub buffer: Bytes,
     /// The committed entries that the datastore has after the batch.
     pub applied: Vector,
     /// The batch has decisions of an earlier leader. Only its replies show whether the datastore lacks their keys.

@@ -64,10 +64,8 @@ impl Replica {
         if has_backlog || is_decision && !self.may_decide(flight) {
             return false;
         }
-        for key in due {
-            encode::bulk(&key, &mut flight.written);
-            flight.imaged.push(self.repair.plan_image(key, &mut flight.batch, view));
-        }
+        due.iter().for_each(|key| encode::bulk(key, &mut flight.written));
+        flight.imaged = self.repair.plan_images(due, &mut flight.batch, view);
         flight.has_writes = true;
         flight.term = if is_decision { self.state.election.led_term() } else { None };
         true
@@ -88,7 +86,7 @@ impl Replica {
         match reading {
             Reading::Served(Served::Values(served @ ServedValues { peer, id, .. })) => {
                 let absence = self.absence(cx);
-                let images = self.repair.read_values(served, absence, replies, cx);
+                let images = self.repair.read_values(served, absence, (replies, &flight.buffer), cx);
                 if !self.state.phase.is_whole() {
                     return;
                 }

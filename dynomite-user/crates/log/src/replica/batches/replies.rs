@@ -1,5 +1,6 @@
 //! Handles the replies to a batch, or their loss, and makes the batch's entry.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,6 +8,7 @@ use bytes::Bytes;
 use super::SILENCE;
 use super::flight::Flight;
 use super::markers::Markers;
+use crate::base::chain::SHARED_BYTES_MIN;
 use crate::base::coverage::Branch;
 use crate::base::rules::Rule;
 use crate::context::{Context, Event, observation};
@@ -91,10 +93,17 @@ impl Replica {
                         replies.len(),
                     );
                 }
-                self.executor.limits.on_executed(&flight.batch);
+                self.executor.limits.on_executed(&flight.batch, replies.len(), cx.now);
                 flight.batch.forget_commands();
                 if found.is_none_or(|found| self.check_position(&flight, found, cx)) {
-                    self.complete(&mut flight, &replies, cx);
+                    match replies {
+                        Cow::Owned(long) if long.len() > SHARED_BYTES_MIN && !flight.readings.is_empty() => {
+                            flight.buffer = long.into();
+                            let replies = flight.buffer.clone();
+                            self.complete(&mut flight, &replies, cx);
+                        }
+                        replies => self.complete(&mut flight, &replies, cx),
+                    }
                 }
                 self.session.recycle(flight, cx.settings.databases);
             }
@@ -118,6 +127,9 @@ impl Replica {
     }
 
     pub fn on_datastore_lost(&mut self, cx: &mut Context) {
+        if self.session.is_greeting() && !self.session.is_refused() && !cx.settings.has_memcached() {
+            self.session.first_reads.on_lost();
+        }
         if let Some(flight) = self.session.lose() {
             self.executor.limits.on_lost(&flight, cx.now);
             flight.abandon_jobs(Failure::DatastoreLost, cx);

@@ -11,6 +11,7 @@ use super::flight::Flight;
 use crate::base::rules::invariant;
 use crate::context::{Context, Event};
 use crate::datastore::batch::Batch;
+use crate::datastore::greeting::FirstReads;
 use crate::model::entry::Term;
 use crate::model::position::Vector;
 use crate::state::phase::Stop;
@@ -42,6 +43,7 @@ pub struct Session {
     spare: Option<Box<Flight>>,
     /// Until this time the size of a batch explains why the datastore lacks entries.
     pub transfer_ends_at: Moment,
+    pub first_reads: FirstReads,
 }
 
 impl Session {
@@ -112,6 +114,7 @@ impl Session {
     pub fn on_greeted(&mut self, id: u64) {
         invariant!(self.is_greeting() && id != 0, "a connection is used only after its marker was read");
         (self.connection, self.id) = (Connection::Idle, id);
+        self.first_reads = FirstReads::default();
         self.end_refusal();
     }
 

@@ -199,7 +199,12 @@ impl Replica {
             &[b"CONFIG", b"GET", b"save"],
             &limits::QUESTION,
         ];
-        questions.iter().for_each(|words| encode::command(words, cx.out.to_datastore.tail()));
+        for (at, words) in questions.into_iter().enumerate() {
+            match at {
+                4 | 5 => self.session.first_reads.write(words, cx.out.to_datastore.tail()),
+                _ => encode::command(words, cx.out.to_datastore.tail()),
+            }
+        }
         // The first database stays selected.
         for database in settings.databases.iter().rev() {
             cx.out.to_datastore.tail().extend(settings.databases.select(database));
@@ -210,6 +215,7 @@ impl Replica {
     /// `need` says what the datastore lacks.
     pub fn refuse_connection(&mut self, need: &str, error: &[u8], view: &View) {
         let error = error[1..].trim_ascii_end().escape_ascii();
+        self.session.first_reads = Default::default();
         self.session.refuse(format!("the datastore refuses the log's connection{need}: {error}"), view.now);
     }
 
@@ -272,7 +278,7 @@ impl Replica {
             self.state.stream.inherit(stream, self.streams.known().get(stream).max(self.state.applied.get(stream)));
         }
         marker.iter().for_each(|marker| self.repair.losses.on_found_in_datastore(&marker.reached()));
-        let last_keys = last_batch(Value::of(written).text().unwrap_or_default(), Value::of(recorded).list());
+        let last_keys = last_batch(Value::of(written).text().unwrap_or_default(), &Value::of(recorded));
         let executed = self.state.speculation.executed();
         let checked = self.state.applied.clone();
         self.locate(marker.as_ref(), last_keys.as_ref(), cx);
@@ -469,11 +475,11 @@ pub(super) fn report_repeated_flush(cx: &mut Context) {
 }
 
 /// Returns the keys of the last batch that made an entry, from what the datastore keeps of it.
-/// `None`: it had a flush, or another client has flushed that record.
-fn last_batch(written: &[u8], recorded: &[Value<'_>]) -> Option<BTreeSet<Bytes>> {
+/// `None`: it had a flush, another client has flushed that record, or `FirstReads` has left it out.
+fn last_batch(written: &[u8], recorded: &Value<'_>) -> Option<BTreeSet<Bytes>> {
     let (scripts, written) = written.split_first()?;
     let (scripts, mut effects) = (scripts.checked_sub(b'1').and_then(Database::new), Vec::new());
-    let recorded = if scripts.is_some() { recorded } else { &[] };
+    let recorded = if scripts.is_some() { Some(recorded).filter(|all| **all != Value::Null)?.list() } else { &[] };
     let unknown = recorder::write_effects(recorded, scripts.unwrap_or_default(), None, &mut effects).unknown;
     let effects = effects.into();
     let of_scripts = Effects::of(&effects).filter(|effect| effect.head.kind != Kind::Message);

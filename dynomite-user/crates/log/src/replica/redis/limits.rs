@@ -9,6 +9,15 @@
 //! | 1 | has its long words in parts |
 //! | 2 | is one script, and has no calls |
 //! | 5 | leaves out its longest effects, and more of them after each further loss. Their keys count as refused |
+//!
+//! The same holds for the limit of the replies, which `batch/spills.rs` keeps. Each connection that is lost during a batch
+//! with reads that may be long counts:
+//!
+//! | the datastore has | a batch spills |
+//! |---|---|
+//! | named a limit | the writer's own long replies |
+//! | named a limit, and closed a connection, or a call is repeated | those of clients, too |
+//! | closed three connections, each soon after the last | both, from a size that falls with each further loss |
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -17,6 +26,7 @@ use dynomite_base::Moment;
 use dynomite_protocol::resp::arguments::Arguments;
 
 use crate::datastore::batch::sizes::{LIMIT_MIN, SAFE_BYTES, Sizes, transaction_bytes};
+use crate::datastore::batch::spills::Spill;
 use crate::datastore::batch::{Batch, Frames};
 use crate::model::effect::Value;
 use crate::replica::batches::flight::Flight;
@@ -24,10 +34,20 @@ use crate::replica::batches::readings::Reading;
 use crate::replica::execute::job::Job;
 use crate::transport::view::View;
 
-pub const QUESTION: [&[u8]; 4] = [b"CONFIG", b"GET", b"proto-max-bulk-len", b"client-query-buffer-limit"];
+pub const QUESTION: [&[u8]; 6] = [
+    b"CONFIG",
+    b"GET",
+    b"proto-max-bulk-len",
+    b"client-query-buffer-limit",
+    b"client-output-buffer-limit",
+    b"maxmemory-clients",
+];
 
 const LOSSES_FOR_SCRIPT: u32 = 2;
 const LOSSES_FOR_LEAVING_OUT: u32 = 5;
+const LOSSES_FOR_SPILLING: u32 = 3;
+/// A datastore keeps replies of this size in a buffer that no limit counts.
+const REPLY_ROOM_MIN: usize = 8 << 10;
 /// Shorter effects are never left out.
 const EFFECT_BYTES_MIN: usize = 4096;
 /// After these times without a loss the replica tries its longest effects again, and forgets the losses.
@@ -42,6 +62,15 @@ pub struct SizeLimits {
     checked: Vec<u64>,
     losses: u32,
     lost_at: Moment,
+    /// The limit of the replies that the datastore has named.
+    output: Option<usize>,
+    /// The losses during reads that may be long, and when such reads were last lost or had to be spilled.
+    reply_losses: u32,
+    long_replies_at: Moment,
+}
+
+fn number(text: &[u8]) -> Option<usize> {
+    str::from_utf8(text).ok()?.parse().ok()
 }
 
 fn is_large(job: &Job) -> bool {
@@ -70,6 +99,25 @@ impl SizeLimits {
             transaction: if losses >= LOSSES_FOR_SCRIPT { SAFE_BYTES } else { transaction },
             effect: losses.checked_sub(LOSSES_FOR_LEAVING_OUT).map_or(effect, shortened),
         }
+    }
+
+    /// Returns how a batch must spill its long replies. `None`: the datastore takes all.
+    #[inline]
+    pub fn spill(&self, flight: &Flight, view: &View) -> Option<Spill> {
+        if self.output.is_none() && self.reply_losses < LOSSES_FOR_SPILLING {
+            return None;
+        }
+        let losses = if view.now.since(self.long_replies_at) < LOSSES_TIME { self.reply_losses } else { 0 };
+        let assumed = losses.checked_sub(LOSSES_FOR_SPILLING).map(|steps| LIMIT_MIN >> (2 * steps.min(8)));
+        let limit = self.output.into_iter().chain(assumed).min()?;
+        // The list is a write, which such a datastore refuses.
+        (flight.write_error.is_none() && !view.settings.has_memcached()).then(|| Spill {
+            // The other replies need room, too, and so do the batches of the other shards.
+            room: (view.share_of(limit as u64 / 2) as usize).max(REPLY_ROOM_MIN),
+            covers_clients: losses > 0 || flight.jobs.iter().any(|running| running.job.call.is_repeated),
+            list: (view.settings.own_database(), view.settings.own_key(&format!("spilled:{:016x}", view.tokens.id()))),
+            reply_bytes_max: view.settings.limits.replies,
+        })
     }
 
     /// Returns true if a batch may take this call. A call grows by the reads around its writes, and by its keys in the marker.
@@ -116,22 +164,38 @@ impl SizeLimits {
 
     /// Takes the reply to `QUESTION`.
     pub fn on_configuration(&mut self, reply: &[u8]) {
+        let mut of_output = Vec::new();
         for [name, value] in Value::of(reply).texts().as_chunks::<2>().0 {
-            match str::from_utf8(value).ok().and_then(|value| value.parse().ok()).filter(|limit| *limit >= LIMIT_MIN) {
+            match number(value).filter(|limit| *limit >= LIMIT_MIN) {
                 Some(limit) if *name == QUESTION[2] => self.known.word = limit,
                 Some(limit) if *name == QUESTION[3] => self.known.transaction = transaction_bytes(limit),
+                // The value begins with `normal`, and the hard and the soft limit of that class.
+                _ if *name == QUESTION[4] => {
+                    of_output.extend(value.split(|byte| *byte == b' ').skip(1).take(2).filter_map(number));
+                }
+                // All clients share this limit.
+                _ if *name == QUESTION[5] => of_output.extend(number(value).map(|limit| limit / 2)),
                 _ => {}
             }
         }
+        self.output = of_output.into_iter().filter(|limit| *limit > 0).min();
     }
 
-    pub fn on_executed(&mut self, batch: &Batch) {
+    pub fn on_executed(&mut self, batch: &Batch, reply_bytes: usize, now: Moment) {
+        if batch.has_needed_spill(reply_bytes) {
+            self.long_replies_at = now;
+        }
         if self.losses > LOSSES_FOR_SCRIPT && batch.bytes_to_send() > SAFE_BYTES && !batch.has_left_out() {
             self.losses = LOSSES_FOR_SCRIPT;
         }
     }
 
     pub fn on_lost(&mut self, flight: &Flight, now: Moment) {
+        if flight.batch.has_long_reads() {
+            let time = if self.reply_losses < LOSSES_FOR_SPILLING { LEAVING_OUT_TIME } else { LOSSES_TIME };
+            let before = if now.since(self.long_replies_at) < time { self.reply_losses } else { 0 };
+            (self.reply_losses, self.long_replies_at) = (before.saturating_add(1), now);
+        }
         if flight.batch.bytes_to_send() > SAFE_BYTES {
             // The calls of a lost batch do not return for ever, so no effect is left out for them.
             let (before, most) =

@@ -11,6 +11,7 @@ use super::{Awaited, Connection, MarkerLoss, NULL, Round, Slot};
 use crate::datastore::batch::{DROPPED_REPLY, room_for_reply};
 use crate::datastore::memcached::item::{self, Fetched, Item, Tokens};
 use crate::datastore::memcached::key_lists::KeyLists;
+use crate::datastore::memcached::operation::Wanted;
 use crate::datastore::memcached::positions::POSITIONS;
 use crate::datastore::memcached::requests::{Sent, Sequel, write_deletion};
 use crate::datastore::memcached::server::{SERVER_QUESTIONS, Server};
@@ -82,7 +83,7 @@ impl Round {
                         self.slots[slot] = Slot::Made([b"-ERR ", reply].concat());
                     }
                 }
-                Awaited::Read { slot, key, with_value } => self.on_read(slot, &key, with_value, reply, now),
+                Awaited::Read { slot, key, wanted } => self.on_read(slot, &key, wanted, reply, now),
                 Awaited::Exists(slot) if !reply.starts_with(b"EX") => self.slots[slot] = Slot::Fixed(b":0\r\n"),
                 Awaited::Exists(_) => {}
                 Awaited::Count(slot) => {
@@ -144,13 +145,18 @@ impl Round {
 
     /// A copy loses the item's last second. Otherwise two replicas, whose seconds begin at different times, could keep an item
     /// alive by copying it from each other.
-    fn on_read(&mut self, slot: usize, key: &Bytes, with_value: bool, reply: &[u8], now: u64) {
+    fn on_read(&mut self, slot: usize, key: &Bytes, wanted: Wanted, reply: &[u8], now: u64) {
         let alive = self.fetched(key, reply).filter(|one| one.seconds.is_none_or(|seconds| seconds > 1));
         let Some(Fetched { item, seconds, .. }) = alive else { return };
         let mut made = Vec::new();
         encode::integer(seconds.map_or(-1, |seconds| (now + 1000 * (seconds - 1)).cast_signed()), &mut made);
-        if with_value {
-            item.write_value(&mut made);
+        match wanted {
+            Wanted::Nothing => {}
+            Wanted::ValueIfRoom if self.room_for_values == 0 => encode::integer(0, &mut made),
+            Wanted::Value | Wanted::ValueIfRoom => {
+                self.room_for_values = self.room_for_values.saturating_sub(item.data.len());
+                item.write_value(&mut made);
+            }
         }
         self.slots[slot] = Slot::Made(made);
     }
@@ -178,7 +184,7 @@ impl Round {
             }
             Sequel::Flush(at) => {
                 (self.has_flushed, self.counts_flushes) = (true, true);
-                at.into_iter().for_each(|at| _ = connection.positions.schedule_flush(at, now));
+                at.into_iter().for_each(|at| _ = connection.positions.schedule_flush(at, now, self.next.times));
             }
         }
     }
