@@ -7,6 +7,7 @@
 //! | `calls`, `scatter` | passes each call to its shards, and joins their answers |
 //! | `censuses` | counts the replicas that have a client's writes |
 //! | `links`, `datastore`, `memcached` | passes messages and replies to their shards |
+//! | `flush` | empties a database for all shards at once |
 //! | `versions` | announces the version of the log's forms, and follows that of the cluster |
 //! | `lifecycle`, `ending` | stops, moves, and gives up the log |
 //!
@@ -24,6 +25,7 @@ pub mod census;
 mod censuses;
 mod datastore;
 mod ending;
+mod flush;
 mod lifecycle;
 mod links;
 mod memcached;
@@ -307,6 +309,7 @@ impl Writer {
                 has_reviewed = true;
             }
         }
+        self.flush_for_all_shards();
         if !self.censuses.is_empty() {
             self.advance_censuses();
         }

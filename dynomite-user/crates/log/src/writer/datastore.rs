@@ -12,6 +12,7 @@ use super::{Output, Writer};
 use crate::base::chain::Chain;
 use crate::base::rules::Rule;
 use crate::datastore::batch::Frames;
+use crate::datastore::greeting::FirstReads;
 use crate::datastore::memcached::Driver;
 use crate::datastore::redis::recorder::Recorder;
 use crate::model::effect::Value;
@@ -29,6 +30,8 @@ pub enum Sender {
     Positions(usize),
     /// An attempt to merge shards.
     Merge(u64),
+    /// A flush for all shards.
+    Flush,
 }
 
 #[derive(Default)]
@@ -42,12 +45,14 @@ pub struct Datastore {
     unused_bytes: usize,
     /// The bytes before those, as far as they answer the same batch.
     used_bytes: usize,
+    first_reads: FirstReads,
+    is_refused: bool,
 }
 
 impl Datastore {
     /// Returns true while the writer waits for the markers of all shards.
     pub fn reads_markers(&self) -> bool {
-        self.awaited.iter().any(|sender| !matches!(sender, Sender::Shard(_)))
+        self.awaited.iter().any(|sender| !matches!(sender, Sender::Shard(_) | Sender::Flush))
     }
 
     #[inline]
@@ -89,7 +94,11 @@ impl Writer {
             replica.iter_mut().for_each(|replica| replica.on_datastore_lost(cx));
         });
         (self.out.to_datastore, self.out.closes_datastore) = Default::default();
-        self.datastore = Datastore::default();
+        let Datastore { awaited, mut first_reads, is_refused, .. } = std::mem::take(&mut self.datastore);
+        if matches!(awaited.front(), Some(Sender::Positions(_))) && !is_refused && self.memcached.is_none() {
+            first_reads.on_lost();
+        }
+        self.datastore.first_reads = first_reads;
         if let Some(merge) = &mut self.merge {
             merge.fail("the connection to the datastore is lost");
         }
@@ -135,9 +144,9 @@ impl Writer {
         let (sender, mut bytes) = (Sender::Positions(login.len()), login.concat());
         self.datastore.has_sent_login = true;
         let [own, served] = [settings.own_database(), settings.databases.first].map(|number| number.to_string());
-        let questions: [[&str; 2]; QUESTIONS] =
-            [["SELECT", &own], ["HGETALL", &settings.own_key("positions")], ["SELECT", &served]];
-        questions.iter().for_each(|words| encode::command(words, &mut bytes));
+        encode::command(&["SELECT", &own], &mut bytes);
+        self.datastore.first_reads.write(&[b"HGETALL", settings.own_key("positions").as_bytes()], &mut bytes);
+        encode::command(&["SELECT", &served], &mut bytes);
         self.datastore.send(sender, &mut bytes.into(), self.memcached.as_deref_mut(), &mut self.out);
     }
 
@@ -151,6 +160,7 @@ impl Writer {
                 Some(Sender::Merge(attempt)) => {
                     self.on_merge_replies(attempt, &inbox[used..]).map_or((0, false), |len| (len, true))
                 }
+                Some(Sender::Flush) => self.on_flush_reply(&inbox[used..]).map_or((0, false), |len| (len, true)),
                 Some(Sender::Positions(logins)) => {
                     self.on_positions(logins, &inbox[used..]).map_or((0, false), |len| (len, true))
                 }
@@ -189,12 +199,14 @@ impl Writer {
     fn on_positions(&mut self, first: usize, inbox: &[u8]) -> Option<usize> {
         let replies: Vec<&[u8]> = Frames(inbox).take(first + QUESTIONS).collect();
         if let Some(at) = replies.iter().position(|reply| reply.starts_with(b"-")) {
-            let need = format!(" (the log keeps its position in database {})", self.cx.settings.own_database());
+            let own = self.cx.settings.own_database();
+            let need = format!(" (the log keeps its position in database {own}, so `databases` must be above {own})");
             let need = if at == first { &need } else { "" };
             self.each(|Shard { replica, cx, .. }| {
                 replica.iter_mut().for_each(|replica| replica.refuse_connection(need, replies[at], cx));
             });
-            self.out.closes_datastore = true;
+            (self.out.closes_datastore, self.datastore.is_refused) = (true, true);
+            self.datastore.first_reads = FirstReads::default();
             return None;
         }
         let [_, fields, _] = replies[replies.len().min(first)..] else { return None };

@@ -3,6 +3,7 @@
 //!
 //! Each step deletes keys, which is harmless because the flush is in the log. So the origin logs a client's flush first, and
 //! then applies it as the other replicas do. A flush within a transaction deletes all listed keys at once.
+//! `writer/flush.rs` shortens the lists if all shards of a node are making one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,6 +51,10 @@ pub struct Listing {
     spared: BTreeSet<Bytes>,
     /// `None` with Redis.
     cache: Option<CacheFlush>,
+    /// The flush deletes every key that the shard has in `doomed`, and the writer has not emptied those databases yet.
+    deletes_all: bool,
+    /// A step is answered, so the datastore has executed the replica's earlier batches.
+    has_begun: bool,
 }
 
 impl Listing {
@@ -128,7 +133,9 @@ impl Applier<'_> {
         let is_ready = flight.listed.is_some() && flight.scripts.is_none();
         if !is_ready {
             let (doomed, keys, spared) = Default::default();
-            *self.listing = Some(Listing { entry: None, doomed, cursor: Some(START), keys, spared, cache: None });
+            let (entry, cache, deletes_all, has_begun) = Default::default();
+            let cursor = Some(START);
+            *self.listing = Some(Listing { entry, doomed, cursor, keys, spared, cache, deletes_all, has_begun });
         }
         is_ready
     }
@@ -153,7 +160,9 @@ impl Applier<'_> {
         let deletes_all = !doomed.is_empty() && self.state.dropped_unseen_by(entry) == Dropped::Nothing;
         let cache = view.settings.has_memcached().then(|| CacheFlush::new(deletes_all, view));
         let cursor = Some(Scan::start_of(flushes().map(|flush| flush.database).collect::<BTreeSet<_>>()));
-        *self.listing = Some(Listing { entry: Some(entry.clone()), doomed, cursor, keys: Vec::new(), spared, cache });
+        let (entry, keys) = (Some(entry.clone()), Vec::new());
+        let deletes_all = deletes_all && spared.is_empty() && cache.is_none();
+        *self.listing = Some(Listing { entry, doomed, cursor, keys, spared, cache, deletes_all, has_begun: false });
         true
     }
 
@@ -308,11 +317,28 @@ impl Applier<'_> {
         }
         keys.retain(|key| view.holds(key) && !listing.spared.contains(key));
         listing.keys.append(&mut keys);
+        listing.has_begun = true;
         listing.cursor = Some(cursor).filter(|cursor| *cursor != START);
     }
 }
 
 impl Replica {
+    /// Returns the databases in which the next batches do nothing but delete all keys of the shard.
+    pub fn doomed_databases(&self) -> &[Database] {
+        let listing = self.listing.as_ref().filter(|one| one.deletes_all && one.has_begun && one.cursor.is_some());
+        listing.map_or(&[], |listing| &listing.doomed)
+    }
+
+    /// The writer has sent the commands that empty those databases. The list goes on, because they may fail.
+    pub fn on_flush_sent(&mut self) {
+        self.listing.iter_mut().for_each(|listing| listing.deletes_all = false);
+    }
+
+    /// The writer has emptied one of those databases.
+    pub fn on_database_emptied(&mut self) {
+        self.audit.flushes.on_harmless_flush();
+    }
+
     /// Makes the entry of a job for which `logged_first` has returned these databases. Its reply waits until this replica has
     /// applied that entry.
     pub fn log_flush(&mut self, job: &Job, databases: &[Database], flight: &Flight, cx: &mut Context) {
