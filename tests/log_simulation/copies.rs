@@ -171,18 +171,19 @@ fn a_source_reads_few_large_values_at_once_after_many_small_ones() {
 fn a_rebuild_keeps_its_progress_while_it_hears_nobody() {
     let (mut world, leader, follower) = start(0);
     world.nodes.iter_mut().for_each(|node| node.dump_millis = 500);
-    let pairs: String = (0..12_000).map(|key| format!(" {{a}}{key} 1")).collect();
+    let pairs: String = (0..6000).map(|key| format!(" {{a}}{key} 1")).collect();
     world.send(leader, 0, &words(&format!("MSET{pairs}")));
     world.run(5000);
     let before = writer(&mut world, follower).status().counts;
     assert!(writer(&mut world, follower).rebuild());
     let gaps = (0..20).position(|_| {
-        world.run(3000);
+        world.run(2500);
         let has_ended = writer(&mut world, follower).is_readable();
         (0..3).filter(|at| *at != follower).for_each(|at| world.nodes[at].paused_until = world.now + 800);
         has_ended
     });
     let counts = writer(&mut world, follower).status().counts;
     assert!(gaps >= Some(2), "{gaps:?}");
-    assert_eq!((counts.rebuilds - before.rebuilds, counts.keys_copied - before.keys_copied), (1, 12_001));
+    // The functions count as a key.
+    assert_eq!((counts.rebuilds - before.rebuilds, counts.keys_copied - before.keys_copied), (1, 6002));
 }

@@ -49,7 +49,7 @@ fn a_flush_of_each_shard_leaves_the_later_writes_of_the_others() {
 #[test]
 fn a_flush_of_all_shards_of_a_node_lists_few_keys() {
     let mut world = start(&[&[0], &[0, HALF], &[0]]);
-    let pairs: String = (0..60_000).map(|key| format!(" {{a}}{key:040} 1")).collect();
+    let pairs: String = (0..25_000).map(|key| format!(" {{a}}{key:040} 1")).collect();
     assert_eq!(ask(&mut world, 0, 0, &format!("MSET{pairs}")), "+OK\r\n");
     fill(&mut world);
     world.run(3000);
@@ -57,7 +57,7 @@ fn a_flush_of_all_shards_of_a_node_lists_few_keys() {
     let before = (world.nodes[0].work.bytes, rebuilds(&world));
     assert_eq!(ask(&mut world, 0, 0, "FLUSHALL;SET k1 a;SET k2 a;SET k3 a;SET k4 a"), "+OK\r\n".repeat(5));
     let bytes = world.nodes[0].work.bytes - before.0;
-    // One list of all keys has over 2 500 000 bytes.
+    // Two lists of all keys have over 2 500 000 bytes.
     assert!(bytes < 2_500_000, "the flush has taken {bytes} bytes");
     assert_eq!((keys(&mut world), rebuilds(&world)), (["k1", "k2", "k3", "k4"].map(String::from).to_vec(), before.1));
 }

@@ -122,9 +122,15 @@ fn a_result_a_read_and_a_copy_pass_the_limit_of_replies() {
         assert_all_have(&mut world, "{k}2", &large());
         assert_eq!(replies(&mut world, leader), "+OK\r\n:1\r\n:1\r\n");
 
-        world.send(follower, follower, &words("GET {k}2"));
-        world.run(3000);
-        assert!(replies(&mut world, follower) == format!("${}\r\n{}\r\n", large().len(), large()));
+        // A replica that cannot read the limit learns it from lost connections.
+        let read = |_| {
+            world.send(follower, follower, &words("GET {k}2"));
+            world.run(3000);
+            replies(&mut world, follower)
+        };
+        let reads: Vec<String> = (0..3).map(read).skip_while(|reply| denies_config && reply.starts_with('-')).collect();
+        let expected = format!("${}\r\n{}\r\n", large().len(), large());
+        assert!(!reads.is_empty() && reads.iter().all(|reply| *reply == expected), "{denies_config}");
 
         world.kill(follower, true);
         world.empty_datastore(follower);

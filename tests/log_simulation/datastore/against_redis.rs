@@ -136,22 +136,24 @@ fn the_scripts_of_a_batch_do_what_they_do_in_redis() {
         include_str!("../../../dynomite-user/crates/log/src/datastore/batch/insert.lua"),
         include_str!("../../../dynomite-user/crates/log/src/model/effect/removed.lua"),
         include_str!("../../../dynomite-user/crates/log/src/datastore/batch/ended.lua"),
+        include_str!("../../../dynomite-user/crates/log/src/datastore/batch/spill.lua"),
         include_str!("../../../dynomite-user/crates/log/src/datastore/batch/apply.lua"),
     );
     let apply = with_flags("lua flags=allow-oom", &text.replace('`', "'"));
     let (mark, far) = (9_000_000_000_001_u64, 8_000_000_000_000_u64);
     compare(&format!(
         "XADD s 1 a 1 ; XADD s 5 a 5 ; XADD s 9 a 9 ; XDEL s 9 ; RPUSH l a b c d ; ZADD z 1 a 2 b 3 c
-        {apply} 10 INSERT s 3 4-0 a 4 3 2-0 a 2 all ; XRANGE s - + ; XINFO STREAM s
+        {apply} 10 INSERT s 3 4-0 a 4 3 2-0 a 2 - all ; XRANGE s - + ; XINFO STREAM s
         SET old v ; SET young v ; SET heir v ; SET marked v PXAT {mark} ; SET dated v PXAT {far}
         FULL
-        {apply} 5 ENDED old {mark} 1 0 5 ENDED young {mark} {far} 0 5 ENDED heir {mark} {far} 1 5 ENDED none {mark} 1 0 all
-        {apply} 5 ENDED marked {mark} 1 1 5 ENDED dated {mark} 1 1 all
+        {apply} 5 ENDED old {mark} 1 0 5 ENDED young {mark} {far} 0 5 ENDED heir {mark} {far} 1 - all
+        {apply} 5 ENDED none {mark} 1 0 5 ENDED marked {mark} 1 1 5 ENDED dated {mark} 1 1 - all
         PEXPIRETIME old ; PEXPIRETIME young ; PEXPIRETIME heir ; PEXPIRETIME marked ; PEXPIRETIME dated
-        {apply} 5 REMOVED LTRIM l 1 -2 5 REMOVED ZREMRANGEBYSCORE z 2 9 3 SET k v 2 INCR k 6 SPLIT 2 SADD m a b all
-        {apply} 3 MSET k - 3 SET j - 2 GET k 2 GET j a b c d e `all 8:3 4:2`
-        {apply} 2 GET - k `one 3:1`
-        {apply} 6 INSERT s 3 10-0 a 10 6 INSERT l 3 1-0 a 1 all ; XINFO STREAM s
-        {apply} 6 INSERT s 3 5-0 a taken all ; XRANGE s - +"
+        {apply} 5 REMOVED LTRIM l 1 -2 5 REMOVED ZREMRANGEBYSCORE z 2 9 3 SET k v 2 INCR k 6 SPLIT 2 SADD m a b - all
+        {apply} 3 MSET k - 3 SET j - 2 GET k 2 GET j a b c d e - `all 8:3 4:2`
+        {apply} 2 GET - k - `one 3:1`
+        {apply} 6 INSERT s 3 10-0 a 10 6 INSERT l 3 1-0 a 1 - all ; XINFO STREAM s
+        {apply} 6 INSERT s 3 5-0 a taken - all ; XRANGE s - +
+        {apply} 4 XRANGE s - + 2 GET j `10 20 0 parts` all ; LRANGE parts 0 -1"
     ));
 }
