@@ -141,7 +141,8 @@ impl YamlReader {
             &event
         {
             let is_literal = matches!(event, Event::Scalar(..)) && tag.to_string() == LITERAL_TAG;
-            if !is_literal && !(tag.is_yaml_core_schema() && CORE_TAGS.contains(&tag.suffix.as_str())) {
+            let is_core = tag.is_yaml_core_schema() && CORE_TAGS.contains(&tag.suffix.as_str());
+            if !is_literal && !is_core {
                 // The tag may be the start of a password.
                 let why = format!(
                     "a word that begins with ! is a YAML tag, and only {LITERAL_TAG} before a text is known: write \

@@ -86,7 +86,7 @@ fn results_scripts_reads_and_copies_pass_the_limit_of_replies() {
     }
 
     let list = client.ask("LRANGE {k}2 0 -1");
-    assert!(list == Value::Array(elements.iter().map(Value::bulk).collect()));
+    assert_eq!(list, Value::Array(elements.iter().map(Value::bulk).collect()));
     assert_eq!(client.ask("INCR n"), Value::Integer(1));
 }
 

@@ -29,7 +29,7 @@ impl Traffic {
         let stats = Stat::ALL.iter().filter(|stat| stat.row().kind == StatKind::Counter);
         let mut all: Vec<_> = stats.map(|stat| (stat.row().name.to_owned(), Count::Stat(*stat))).collect();
         // Of the rows with one name, the first is that of the command without options.
-        let commands: Vec<_> = protocol::commands(protocol).into_iter().collect();
+        let commands: Vec<_> = protocol::commands(protocol).collect();
         let commands = commands.iter().rev();
         all.extend(commands.map(|one| (format!("command {}", one.full_name()), Count::Command(one.verb.0))));
         all.extend(DaemonReason::ALL.iter().map(|one| (format!("reason {}", one.name()), Count::Reason(*one))));

@@ -92,8 +92,11 @@ impl Server {
             |one: &Waiting| one.peer == peer && matches!(one.message, Message::Want { id, .. } if id == request);
         let Some(at) = self.0.iter().position(is_rest) else { return false };
         self.0[at].given_bytes += images.iter().flat_map(|image| &image.dump).map(Bytes::len).sum::<usize>();
-        let is_short = images.len() < PART_KEYS;
-        (is_short || self.0[at].given_bytes > GIVEN_BYTES_MAX) && self.0.remove(at).is_some() && !is_short
+        let (is_short, is_full) = (images.len() < PART_KEYS, self.0[at].given_bytes > GIVEN_BYTES_MAX);
+        if is_short || is_full {
+            self.0.remove(at);
+        }
+        is_full && !is_short
     }
 }
 

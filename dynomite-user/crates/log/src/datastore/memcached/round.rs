@@ -173,8 +173,7 @@ impl Round {
         (tokens, now): (&mut Tokens, u64),
         out: &mut Vec<u8>,
     ) -> Round {
-        let mut round = Round::default();
-        round.room_for_values = room_for_values(connection.reply_bytes_max);
+        let mut round = Round { room_for_values: room_for_values(connection.reply_bytes_max), ..Round::default() };
         round.next.times = connection.server.times;
         round.next.commands.reserve(512 + batches.iter().map(|batch| batch.len() * 5 / 4).sum::<usize>());
         connection.positions.begin_round();
