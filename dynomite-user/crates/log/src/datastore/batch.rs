@@ -41,7 +41,7 @@ use self::stages::{Staged, Stages};
 use self::texts::{Texts, is_eval};
 use crate::base::chain::Chain;
 use crate::model::settings::Names;
-pub use long_replies::{DROPPED_REPLY, room_for_reply};
+pub use long_replies::{DROPPED_REPLY, room_for_reply, room_for_values};
 
 /// Passes each request to `act`, up to the first invalid one. The first byte tells the protocols apart.
 #[inline]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use dynomite_protocol::Database;
 
-use crate::datastore::batch::{Batch, Frames};
+use crate::datastore::batch::{Batch, Frames, room_for_values};
 use crate::datastore::memcached::IF_ROOM;
 use crate::model::effect::{FUNCTIONS, Value, integer};
 use crate::transport::view::View;
@@ -36,11 +36,6 @@ pub fn read_dump<'a>(key: &[u8], replies: &mut Frames<'a>) -> Option<Dump<'a>> {
 fn dump_of<'a>(key: &[u8], deadline: &[u8], dump: &Value<'a>) -> Option<Dump<'a>> {
     let deadline = u64::try_from(integer(deadline)?).ok().filter(|_| key != FUNCTIONS);
     matches!(dump, Value::Text(_) | Value::Null).then(|| (dump.text(), deadline))
-}
-
-/// Returns the size from which a batch reads no further value for other replicas.
-pub fn room_for_values(reply_bytes_max: usize) -> usize {
-    (reply_bytes_max / 4).clamp(1, 4 << 20)
 }
 
 /// Keys whose values one batch reads, as far as they fit into `room_for_values`. No earlier batch shows their sizes.

@@ -17,6 +17,11 @@ const SHORT_BYTES: usize = 16 << 10;
 /// This reply stands for a dropped one, also with memcached.
 pub const DROPPED_REPLY: &[u8] = b"-ERR Dynomite: The replies in progress are longer than reply_bytes_max\r\n";
 
+/// Returns the size from which a batch reads no further value for other replicas.
+pub fn room_for_values(reply_bytes_max: usize) -> usize {
+    (reply_bytes_max / 4).clamp(1, 4 << 20)
+}
+
 /// Returns the greatest size of a reply that follows so many kept bytes.
 pub fn room_for_reply(limit: usize, kept: usize) -> usize {
     limit.saturating_sub(kept).max(SHORT_BYTES)

@@ -21,8 +21,7 @@ use super::operation::{Operation, Operations, Wanted};
 use super::positions::{POSITIONS, Positions};
 use super::requests::{Sent, Setting, must_keep_item, uses_token};
 use super::server::{SERVER_QUESTIONS, Server};
-use crate::datastore::batch::each_request;
-use crate::datastore::dump::room_for_values;
+use crate::datastore::batch::{each_request, room_for_values};
 
 /// A condition that no item meets.
 const NO_TOKEN: &str = " C9223372036854775783";
