@@ -144,10 +144,11 @@ impl OptionKind {
         match self {
             OptionKind::Secret if is_between(&[CURLY]) => Some("curly quotes"),
             OptionKind::Text | OptionKind::Path if is_between(&[STRAIGHT, CURLY]) => Some("quotes"),
+            // `init` of release 0.2.0 has written such prefixes, and their clusters keep them.
+            OptionKind::Words if text.starts_with('[') => None,
             OptionKind::Words if self.elements(text).iter().any(|word| word.trim_matches(is_quote) != *word) => {
                 Some("quotes")
             }
-            OptionKind::Words if is_between(&["[]"]) => Some("brackets"),
             OptionKind::Words
                 if self.elements(text).concat().contains(|c: char| is_invisible(c) || c.is_whitespace()) =>
             {

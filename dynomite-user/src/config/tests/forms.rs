@@ -80,7 +80,6 @@ fn a_form_that_would_be_misread_is_an_error() {
         ("requirepass: “NAME1”", "has curly quotes"),
         ("hash_prefixes: [“bull:”]", "has quotes"),
         ("hash_prefixes: '\"bull: rq:\"'", "has quotes"),
-        ("hash_prefixes: '[a, b]'", "has brackets"),
         ("hash_prefixes: a\u{200b}", "has invisible characters"),
         ("hash_prefixes: a\u{a0}b", "has invisible characters"),
         ("cluster_name: ‘shop’", "has quotes"),
