@@ -159,7 +159,8 @@ fn a_memcached_serves_no_old_item_of_a_range_that_it_gets_back() {
     let Some(mut cluster) = Cluster::start(shape) else { return };
     let mut client = cluster.client(0);
     let mut store = |value: &str| {
-        (0..100).for_each(|at| assert_eq!(client.memcache(&format!("set k{at} 0 0 3\r\n{value}")).trim_end(), "STORED"))
+        (0..100)
+            .for_each(|at| assert_eq!(client.memcache(&format!("set k{at} 0 0 3\r\n{value}")).trim_end(), "STORED"));
     };
     store("old");
     let datastore = cluster.shape.start_datastore().unwrap();

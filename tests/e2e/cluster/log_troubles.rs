@@ -1,6 +1,7 @@
 //! One node's trouble makes only that node unready, and the first log leaves the databases of other programs alone.
 
 use dynomite_tests::cluster::Member;
+use dynomite_tests::node::AS_IN_C;
 use dynomite_tests::site::command;
 use dynomite_tests::{Client, Cluster, Datastore, Lan, Node, Shape, Value, until};
 
@@ -247,7 +248,7 @@ fn in_second_database(mut client: Client, line: &str) -> String {
 
 #[test]
 fn the_first_log_leaves_databases_with_keys_alone_until_the_option_is_set() {
-    let Some(mut cluster) = Cluster::start(Shape::plain(1, 2, 1)) else { return };
+    let Some(mut cluster) = Cluster::start(Shape::plain(1, 2, 1).line(AS_IN_C)) else { return };
     for (number, datastore) in cluster.datastores().into_iter().enumerate() {
         in_second_database(datastore, &format!("SET other {number}"));
     }
@@ -276,7 +277,7 @@ fn the_first_log_leaves_databases_with_keys_alone_until_the_option_is_set() {
 
 #[test]
 fn a_plain_cluster_with_the_notes_of_an_earlier_log_changes_to_the_log_and_serves_its_databases() {
-    let Some(mut cluster) = start_plain(Shape::log(1, 2, 1)) else { return };
+    let Some(mut cluster) = start_plain(Shape::log(1, 2, 1).line(AS_IN_C)) else { return };
     cluster.members.iter_mut().for_each(|member| assert_eq!(member.node.stop(), Some(0)));
     let notes = "dyn_o_mite:log:0:positions:served 1 dyn_o_mite:log:0:positions:left 1";
     for mut datastore in cluster.datastores() {

@@ -89,9 +89,9 @@ impl<H: Host> Worker<H> {
     /// Passes on the bytes that have waited, and reads those behind them.
     pub(super) fn continue_reading(&mut self, index: usize, closed: bool) {
         if self.handle_replies(index) {
-            self.read_datastore(index, closed)
+            self.read_datastore(index, closed);
         } else {
-            self.lose_datastore(index, Stat::server_err)
+            self.lose_datastore(index, Stat::server_err);
         }
     }
 

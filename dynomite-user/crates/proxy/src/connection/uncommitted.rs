@@ -38,7 +38,7 @@ impl<H: Host> Worker<H> {
         let datastore = &mut self.io.datastores[index];
         let Some(owner) = datastore.owner.filter(|_| is_private) else { return AfterRead::PassOn };
         // A read sees earlier writes, too. At `dc_one` it may.
-        let since = Some(datastore.writes_seen).filter(|_| !self.coordinator.blocks_at_quorum(owner));
+        let since = (!self.coordinator.blocks_at_quorum(owner)).then_some(datastore.writes_seen);
         let batch = writes.shown_since(since).filter(|batch| writes.awaits(*batch));
         match batch {
             _ if writes.has_rollback_since(datastore.writes_seen) => self.lose_datastore(index, Stat::server_err),

@@ -10,7 +10,7 @@ use subtle::ConstantTimeEq as _;
 use super::hello::Hello;
 use super::{Verifier, address_of};
 
-/// What a caller must show before it gets or changes any data.
+/// The proof that a caller must show before it gets or changes any data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owed {
     Nothing,
