@@ -280,8 +280,11 @@ impl Replica {
         marker.iter().for_each(|marker| self.repair.losses.on_found_in_datastore(&marker.reached()));
         let last_keys = last_batch(Value::of(written).text().unwrap_or_default(), &Value::of(recorded));
         let executed = self.state.speculation.executed();
-        let checked = self.state.applied.clone();
+        let (checked, was_whole) = (self.state.applied.clone(), self.state.phase.is_whole());
         self.locate(marker.as_ref(), last_keys.as_ref(), cx);
+        if was_whole && !self.state.phase.is_whole() || !self.state.applied.includes(&checked) {
+            self.executor.limits.on_restart();
+        }
         // The next save may come before the end of a rewind.
         let mut saved = self.state.log.floor().clone();
         saved.meet(&self.state.applied);

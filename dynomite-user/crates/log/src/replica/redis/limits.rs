@@ -190,6 +190,11 @@ impl SizeLimits {
         }
     }
 
+    /// The datastore has lost writes, so no limit has ended the last connection.
+    pub fn on_restart(&mut self) {
+        self.reply_losses = self.reply_losses.saturating_sub(1);
+    }
+
     pub fn on_lost(&mut self, flight: &Flight, now: Moment) {
         if flight.batch.has_long_reads() {
             let time = if self.reply_losses < LOSSES_FOR_SPILLING { LEAVING_OUT_TIME } else { LOSSES_TIME };
