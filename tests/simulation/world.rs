@@ -464,6 +464,7 @@ impl World {
     }
 
     fn kill(&mut self, number: usize) {
+        self.save_identity(number);
         let member = &mut self.members[number];
         member.healer = None;
         if member.node.take().is_some() {

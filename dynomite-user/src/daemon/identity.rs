@@ -66,7 +66,7 @@ pub fn load(config: &Config, has_seed_provider: bool) -> Arc<Verifier> {
 /// Lets this node prove to others that it knows the passwords in use, and recognize their proofs.
 pub fn use_passwords(config: &Config, verifier: &Verifier) {
     let passwords = config.passwords();
-    verifier.set_passwords(passwords.iter().flat_map(Passwords::all));
+    verifier.set_passwords(passwords.iter().flat_map(Passwords::all), epoch_micros());
 }
 
 /// Returns a checksum of the node's address and of everything that a handshake compares.

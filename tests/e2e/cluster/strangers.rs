@@ -43,12 +43,12 @@ fn only_a_node_with_the_password_joins_and_copies_the_keys() {
             let options: Vec<&str> = password.iter().flat_map(|password| ["--requirepass", password]).collect();
             let mut datastore = Datastore::start_at(Kind::Redis, &options, host, netns.clone()).unwrap();
             datastore.password = password.map(str::to_owned);
-            let refused = first.stat("peer_strangers_refused");
-            let _node = newcomer(&cluster, &datastore, host, password);
+            let node = newcomer(&cluster, &datastore, host, password);
             if password == Some("secret") {
                 until("it has the key", || datastore.client().ask("GET k") == Value::bulk("v"));
             } else {
-                until("it is refused again", || first.stat("peer_strangers_refused") > refused + 3);
+                until("it names the cause", || node.log().contains("only with the cluster's requirepass"));
+                assert_eq!(node.http("GET", "/readyz", "").0, 503);
                 assert!(!first.get("/cluster_describe").contains("rack2"));
                 assert_eq!(datastore.client().ask("GET k"), Value::Null);
             }

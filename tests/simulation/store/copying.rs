@@ -17,6 +17,11 @@ pub fn execute(data: &mut Data, words: &[&[u8]], millis: u64, wrote: &mut Vec<Ve
             Some(dump) => bulk(&dump),
             None => b"$-1\r\n".to_vec(),
         }),
+        // The log's script for several dumps. No value here comes near its limit of bytes.
+        (b"EVAL", [_, _, b"0", b"DUMPS", _, keys @ ..]) => {
+            let dumps: Vec<_> = keys.iter().filter_map(|key| execute(data, &[b"DUMP", key], millis, wrote)).collect();
+            Some([format!("*{}\r\n", keys.len()).into_bytes(), dumps.concat()].concat())
+        }
         (b"RESTORE", [_, key, lives, dump, ..]) => {
             restore(data, key, lives, dump, millis, wrote);
             Some(b"+OK\r\n".to_vec())

@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use dynomite_log::FileChange;
 use dynomite_log::record::Recovered;
 use dynomite_mode::Note;
+use dynomite_state::ClusterId;
 
 #[derive(Default)]
 pub struct Disk {
     pub notes: BTreeSet<Note>,
+    pub cluster_id: Option<ClusterId>,
     /// The files of each shard. `None`: the directory does not exist.
     shards: Option<BTreeMap<u64, Vec<Vec<u8>>>>,
 }

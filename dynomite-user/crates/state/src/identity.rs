@@ -82,6 +82,9 @@ struct VerifierState {
     has_met_log: bool,
     /// The digests of the passwords in use.
     proofs: Vec<String>,
+    attempt: u64,
+    /// Those of callers, each with the epoch of the ring at that time.
+    refused_attempts: Vec<(u64, u64)>,
     has_one_database: bool,
     /// By address: the members with which the last handshake for requests has succeeded.
     verified: BTreeMap<String, VerifiedPeer>,
@@ -119,7 +122,10 @@ impl Handshake {
             LinkPurpose::Requests => PlaceCheck::Tokens,
         };
         let expects = Expectation { address: address.clone(), place: NodePlace::of(callee), check };
-        let verdict = judge(&own, &expects, &theirs);
+        let verdict = match judge(&own, &expects, &theirs) {
+            Ok(()) if theirs.refused_attempts.contains(&own.attempt) => Err(Mismatch::other_password(&address)),
+            verdict => verdict,
+        };
         verifier.record(LinkDirection::Outgoing, (&own, &expects, &theirs), &verdict, *now);
         let is_member = topology.find(&callee.host, callee.port).is_some();
         if verdict.as_ref().err().is_none_or(|mismatch| mismatch.kind == MismatchKind::Removed) {
@@ -208,7 +214,8 @@ impl Verifier {
     pub fn hello(&self, topology: &Topology) -> Hello {
         let mark = |(_, node)| (place_mark(&NodePlace::of(node)), address_mark(&address_of(node)));
         let members = topology.nodes().skip(1).take(MEMBERS_MAX).map(mark).collect();
-        self.state().hello(NodePlace::of(topology.own()), members)
+        let refused_attempts = self.refused_attempts(topology);
+        Hello { refused_attempts, ..self.state().hello(NodePlace::of(topology.own()), members) }
     }
 
     /// The callee's half of a handshake. `own`: the message that it has sent. Returns the caller's advertised address.
@@ -223,6 +230,7 @@ impl Verifier {
         let expects = theirs.expects.as_ref().ok_or_else(|| Mismatch::invalid("a caller"))?;
         let verdict = judge(&theirs, expects, own);
         if verdict.is_ok() && !self.has_shown(owed, &theirs, topology) {
+            self.refuse_attempt(&theirs, topology);
             return Err(Mismatch::without_password(&theirs.profile.address));
         }
         self.record(LinkDirection::Incoming, (&theirs, expects, own), &verdict, now);
@@ -314,6 +322,10 @@ impl Verifier {
         };
         let mut state = self.state();
         if let Err(mismatch) = verdict {
+            // A new node that has found no seed must not serve alone while a cluster with the log calls it at its place.
+            if own.cluster_id.is_new() && own.members.is_empty() && own.place == expects.place {
+                state.record_mode(own, theirs);
+            }
             return state.refusals.add(LinkRefusal::new(direction, address, (own, theirs), mismatch, now));
         }
         if expects.check != PlaceCheck::None {
@@ -371,6 +383,8 @@ impl VerifierState {
             has_one_database: self.has_one_database,
             expects: None,
             proofs: Vec::new(),
+            attempt: self.attempt,
+            refused_attempts: Vec::new(),
         }
     }
 }

@@ -41,7 +41,9 @@ impl World {
             has_seed_provider: host.trouble.is_some(),
             ..NodeProfile::default()
         };
-        control.members.verifier.configure(profile, ClusterId::default());
+        let new = || ClusterId::new((self.now.0 / 1_000_000_000) as u32, number as u32);
+        let cluster_id = lock(&host.disk).cluster_id.clone().unwrap_or_else(new);
+        control.members.verifier.configure(profile, cluster_id);
         control.datastore.set_databases(Database::COUNT_MAX);
         if others_serve(&topology, |_| true) {
             control.replication.lack(MissingData::Writes);
@@ -63,6 +65,13 @@ impl World {
         host.start = Some(start);
         start.begin(&control.replication.mode, &control.members.verifier, &topology, self.now);
         Some(LogAccess { inbox: node.add_writer(host.disk.clone()), disk: host.disk.clone() })
+    }
+
+    /// Call it before a process ends.
+    pub(in crate::world) fn save_identity(&mut self, number: usize) {
+        if let (Some(modes), Some(node)) = (&self.modes, &self.members[number].node) {
+            lock(&modes.hosts[number].disk).cluster_id = Some(node.control.members.verifier.cluster_id());
+        }
     }
 
     /// Starts the thread that follows the mode.

@@ -37,6 +37,9 @@ pub struct Hello {
     pub expects: Option<Expectation>,
     /// Only in the caller's message: see `passwords`.
     pub proofs: Vec<String>,
+    /// Stands for this process with its present passwords.
+    pub attempt: u64,
+    pub refused_attempts: Vec<u64>,
 }
 
 /// How a node replicates at the moment.
@@ -161,6 +164,8 @@ impl Hello {
             has_one_database,
             expects,
             proofs,
+            attempt,
+            refused_attempts,
         } = self;
         let log = format!("{LOG_TEXT}{log_version}");
         let expects = expects.as_ref().map(|Expectation { address, place, check }| {
@@ -196,6 +201,8 @@ impl Hello {
             "has_one_database": has_one_database,
             "expects": expects,
             "proofs": proofs,
+            "attempt": attempt,
+            "refused_attempts": refused_attempts,
         });
         format!("{value}\n")
     }
@@ -240,6 +247,13 @@ impl Hello {
             is_resolving: value["is_resolving"] == true,
             has_one_database: value["has_one_database"] == true,
             proofs: value["proofs"].as_array().into_iter().flatten().filter_map(text).collect(),
+            attempt: value["attempt"].as_u64().unwrap_or(0),
+            refused_attempts: value["refused_attempts"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(Value::as_u64)
+                .collect(),
             expects: if value["expects"].is_null() { None } else { Some(expectation(&value["expects"])?) },
         })
     }

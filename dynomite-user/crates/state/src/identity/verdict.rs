@@ -34,7 +34,6 @@ pub enum MismatchKind {
     Removed,
     /// Another node has had the place of one of the two.
     Replaced,
-    /// Only the callee finds this one.
     Password,
 }
 
@@ -70,6 +69,11 @@ impl Mismatch {
     pub(super) fn without_password(address: &str) -> Mismatch {
         let text =
             format!("{} has not shown this node's requirepass, and is no known member (peer_allow)", shown(address));
+        Mismatch { kind: MismatchKind::Password, text }
+    }
+
+    pub(super) fn other_password(address: &str) -> Mismatch {
+        let text = format!("{} admits a new node only with the cluster's requirepass", shown(address));
         Mismatch { kind: MismatchKind::Password, text }
     }
 
