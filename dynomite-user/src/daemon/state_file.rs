@@ -25,6 +25,10 @@ pub fn path(config: &Config, prefix: &str) -> PathBuf {
 
 /// The same for a configuration with other tokens.
 pub fn path_of(config: &Config, prefix: &str, tokens: &[Token]) -> PathBuf {
+    // The default directory has one node, which keeps its log after an edit of its tokens.
+    if state_directory::is_default(config) {
+        return path_of_rack(config, prefix);
+    }
     let mut path = path_of_rack(config, prefix).into_os_string();
     path.push(format!("-{}", tokens.first().copied().unwrap_or_default().0));
     path.into()

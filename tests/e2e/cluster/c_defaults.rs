@@ -56,6 +56,30 @@ fn an_edit_of_the_tokens_takes_effect() {
 }
 
 #[test]
+fn an_edit_of_the_tokens_keeps_the_log() {
+    let Some(mut cluster) = Cluster::start(as_in_c(3, 2)) else { return };
+    cluster.until_led();
+    let mut client = cluster.client(0);
+    let mut set_all =
+        |value: &str| (0..200).for_each(|at| assert_eq!(client.ask(&format!("SET k{at} {value}")), Value::ok()));
+    set_all("old");
+    cluster.until_equal();
+    cluster.datastores().iter_mut().for_each(|datastore| assert_eq!(datastore.ask("SAVE"), Value::ok()));
+    set_all("new");
+    let old = cluster.members[0].place.token.to_string();
+    cluster.members.iter_mut().for_each(|member| member.node.kill());
+    for Member { node, datastore, .. } in &mut cluster.members {
+        datastore.as_mut().unwrap().restart();
+        node.settings.lines.iter_mut().for_each(|line| *line = line.replace(&old, "1234567"));
+    }
+    cluster.members.iter_mut().for_each(|member| member.node.launch());
+    cluster.until_connected();
+    let mut client = cluster.client(0);
+    client.ask("DYNO_CONFIG:CONN_CONSISTENCY dc_quorum");
+    until("all writes are back", || (0..200).all(|at| client.ask(&format!("GET k{at}")).text() == "new"));
+}
+
+#[test]
 fn with_the_log_and_three_racks_an_unset_write_level_is_a_quorum() {
     let Some(mut cluster) = start_plain(as_in_c(3, 1)) else { return };
     assert_eq!(write_level(&cluster.members[0]), "dc_one");
