@@ -245,7 +245,7 @@ async fn ask_as(host: &str, port: u16, question: &AdminCall, operator: &Operator
         head = head.header("Content-Length", 0);
     }
     if let Some(token) = &operator.token {
-        head = head.header("Authorization", format!("Bearer {}", token.trim_end()));
+        head = head.header("Authorization", format!("Bearer {}", token.trim_end()).into_bytes());
     }
     let late = |_| "no complete answer in time".to_owned();
     let connect = async || tokio::time::timeout(CONNECT_TIMEOUT, http::connect(host, port)).await.map_err(late)?;

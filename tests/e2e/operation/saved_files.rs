@@ -109,4 +109,5 @@ fn a_token_may_have_an_umlaut() {
     let headers = |token: &str| format!("Content-Length: 0\r\nAuthorization: Bearer {token}\r\n");
     let status = |token| node.http("POST", "/v1/state?state=normal", &headers(token)).0;
     assert_eq!([status("schlüssel"), status("schlössel")], [200, 401]);
+    dynomite_tests::site::run(&node.write_configuration(), "admin hot-keys", 0);
 }
