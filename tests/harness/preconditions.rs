@@ -68,7 +68,8 @@ impl Cluster {
 /// Returns true if the node has plain replication, and a test may talk to its peer port.
 fn has_open_plain_peer_port(node: &Node) -> bool {
     let yaml = node.settings.yaml();
-    let is_restricted = ["secure_server_option:", "peer_allow:"].iter().any(|option| yaml.contains(option));
+    let is_restricted =
+        ["secure_server_option:", "peer_allow:", "requirepass:"].iter().any(|option| yaml.contains(option));
     node.settings.init.is_none() && !is_restricted && !node.has_log()
 }
 

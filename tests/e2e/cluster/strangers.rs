@@ -64,6 +64,7 @@ fn a_request_at_the_peer_port_needs_the_address_of_a_member_unless_any_host_is_a
         let shape = protected().line("requirepass: secret").line(&format!("peer_allow: {allowed}"));
         let Some(cluster) = Cluster::start_on(shape, &lan) else { return };
         let node = &cluster.members[0].node;
+        until("it is read", || node.get("/state/get_state").contains("NORMAL"));
         assert_eq!(node.client().logged_in(Some("secret")).ask("SET k value"), Value::ok());
         let gets_value = [1, 2].map(|machine| {
             let mut peer = lan.machines()[machine].1.within(|| Client::connect(node.peer_address()));
