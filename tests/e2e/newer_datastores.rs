@@ -123,8 +123,11 @@ fn the_log_replicates_them_without_copying_a_key() {
         }
         cluster.until_equal();
         for mut datastore in cluster.owners("t").into_iter().map(|owner| cluster.datastores().remove(owner)) {
-            let consumers = format!("{:?}", datastore.ask("XINFO CONSUMERS {t}x g"));
-            assert!(consumers.contains("idle-one") && consumers.contains("idle-two"), "{consumers}");
+            // Replicas count as equal without their idle consumers, so a follower may not have applied the last one yet.
+            until("the replica has both idle consumers", || {
+                let consumers = format!("{:?}", datastore.ask("XINFO CONSUMERS {t}x g"));
+                consumers.contains("idle-one") && consumers.contains("idle-two")
+            });
         }
         assert_eq!(copies(), before);
     });
