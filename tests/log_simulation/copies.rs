@@ -87,6 +87,27 @@ fn a_replica_that_lacks_the_key_gets_it_in_the_end() {
 }
 
 #[test]
+fn each_source_dumps_a_key_once_however_long_that_takes() {
+    for (seed, dump_millis) in (0..4).zip([3000, 5000, 9000, 20_000]) {
+        let (mut world, _, follower) = start(seed);
+        world.nodes.iter_mut().for_each(|node| node.dump_millis = dump_millis);
+        // The connection breaks behind the batch, so the follower does not know what the write has done.
+        world.nodes[follower].datastore_paused_until = world.now + 200;
+        world.send((follower + 1) % 3, 0, &words("INCR large"));
+        world.run(100);
+        let (millis, node) = (world.wall_millis(follower), &mut world.nodes[follower]);
+        node.to_datastore.drain(..).for_each(|batch| _ = node.datastore.execute(&batch, millis));
+        world.disconnect(follower);
+        world.run(500);
+        assert_eq!(writer(&mut world, follower).status().keys_in_doubt, 1, "seed {seed}");
+        // The follower reads its own value, too.
+        world.run(2 * dump_millis + 2000);
+        assert!(world.is_settled(true), "seed {seed}: {:?}", writer(&mut world, follower).status());
+        assert!(world.nodes.iter().all(|node| node.dumps <= 1), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_rebuild_ends_while_clients_write_the_same_keys_faster_than_it_copies() {
     rebuild_under_load(|round, key| match key {
         0..10 => format!("SADD s{round}:{key} a"),

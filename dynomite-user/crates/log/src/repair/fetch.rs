@@ -55,8 +55,8 @@ struct Reply {
 #[derive(Clone, Default)]
 pub struct Fetcher {
     pull: Pull<Received>,
-    /// The request that has given way to the pending one, because its peer was unable or slow. Its reply still counts.
-    superseded: Option<u64>,
+    /// The last request to each replica that has given way or timed out, with its time. Its reply still counts.
+    superseded: BTreeMap<NodeId, (u64, Moment)>,
     portion: Portion,
     replies: VecDeque<Reply>,
     /// The time that is added to `ANSWER_TIMEOUT`, because replies have come too late.
@@ -81,7 +81,12 @@ impl Fetcher {
             // A late reply to a cancelled request must not raise the timeout.
             self.has_timed_out = false;
         }
-        self.superseded = None;
+        self.superseded.remove(&peer);
+    }
+
+    /// The pending request is about to end without its reply.
+    fn supersede(&mut self, pending: Option<Pending<Received>>) {
+        self.superseded.extend(pending.map(|one| (one.peer, (one.id, one.sent_at))));
     }
 
     pub fn hold(&mut self, images: Vec<Image>, taken: Vector, at: Moment) {
@@ -106,10 +111,13 @@ impl Fetcher {
         // A source that dumps a large key reports that it is unable. A rebuild has time, and spares the next source.
         let may_dump = !is_whole && self.pull.pending().is_some_and(|one| !view.peers.follows_log(one.peer, view.now));
         let timeout = if may_dump { DUMP_TIMEOUT } else { ANSWER_TIMEOUT + self.grace };
+        let pending = self.pull.pending().copied();
         if self.pull.expire(timeout, |peer| view.is_source(peer), view) {
             self.turn += 1;
             self.has_timed_out = true;
+            self.supersede(pending);
         }
+        self.superseded.retain(|_, (_, sent_at)| view.now.since(*sent_at) < DUMP_TIMEOUT);
         self.replies.retain(|reply| is_awaited(reply.at, view));
     }
 
@@ -128,6 +136,9 @@ impl Fetcher {
         let has_replied = |id| self.replied.is_some_and(|(last, at)| last == id && view.now.since(at) < HEARD_FOR);
         let is_able = |id| view.peers.follows_log(id, view.now) || has_replied(id);
         sources.sort_by_key(|id| !is_able(*id));
+        // A further request would stop a replica again as soon as it has dumped a large key.
+        let is_silent = |id| view.peers.fault(id, view.now) == Some(Fault::DatastoreDown);
+        sources.retain(|id| !(is_silent(*id) && self.superseded.contains_key(id)));
         if let Some(pending) = self.pull.pending() {
             let is_stuck = !view.peers.follows_log(pending.peer, view.now);
             sources.retain(|id| *id != pending.peer && is_able(*id) && (is_stuck || view.is_near(*id)));
@@ -198,9 +209,7 @@ impl Repair {
                 continue;
             }
             let fetcher = &mut self.fetcher;
-            if let Some(earlier) = fetcher.pull.pending() {
-                fetcher.superseded = Some(earlier.id);
-            }
+            fetcher.supersede(fetcher.pull.pending().copied());
             let id = cx.random.u64(..);
             tracing::debug!("asks {} for {} of {} keys to repair", cx.ring.name(source), keys.len(), self.queue.len());
             fetcher.pull.begin(source, id, Received { keys_wanted: keys.len(), ..Received::default() }, cx.now);
@@ -254,13 +263,13 @@ impl Repair {
                 fetcher.portion.adapt(received.bytes, view.now.since(sent_at));
                 self.adapt_portion(received.keys, received.bytes, self.fetcher.portion.bytes());
             }
-        } else if fetcher.superseded == Some(id) {
-            // The request that was to replace this one may be slower still.
-            if let Some(newer) = std::mem::take(&mut fetcher.pull).pending()
-                && is_last_part
-            {
-                fetcher.superseded = Some(newer.id);
+        } else if fetcher.superseded.get(&from).is_some_and(|(earlier, _)| *earlier == id) {
+            if is_last_part {
+                fetcher.superseded.remove(&from);
             }
+            // The request that was to replace this one may be slower still.
+            let newer = std::mem::take(&mut fetcher.pull).pending().copied();
+            fetcher.supersede(newer.filter(|newer| is_last_part || newer.peer != from));
         } else {
             if fetcher.has_timed_out {
                 fetcher.grace = (2 * fetcher.grace + ANSWER_TIMEOUT).min(DUMP_TIMEOUT);
