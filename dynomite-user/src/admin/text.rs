@@ -21,10 +21,22 @@ pub fn readable(document: &str) -> String {
 /// Returns a document as JSON. Plain text becomes the field `text`.
 pub fn as_json(document: String) -> String {
     if document.starts_with(['{', '[']) {
-        document
+        printable_json(&document)
     } else {
-        format!("{}\n", serde_json::json!({ "text": document.trim_end() }))
+        printable_json(&format!("{}\n", serde_json::json!({ "text": document.trim_end() })))
     }
+}
+
+/// Returns the same JSON document with escapes for the characters that a terminal would act on or hide.
+pub fn printable_json(document: &str) -> String {
+    let mut text = String::with_capacity(document.len());
+    for c in document.chars() {
+        match is_invisible(c) && !c.is_ascii_whitespace() {
+            true => _ = write!(text, "\\u{:04x}", u32::from(c)),
+            false => text.push(c),
+        }
+    }
+    text
 }
 
 /// A line for each field; tables follow.
@@ -106,6 +118,11 @@ mod tests {
 
     fn check(document: &str, text: &str) {
         assert_eq!(readable(document), text, "{document}");
+    }
+
+    #[test]
+    fn json_has_escapes_for_invisible_characters() {
+        assert_eq!(as_json("{\"key\":\"ä\u{202e}\u{9b}\"}\n".to_owned()), "{\"key\":\"ä\\u202e\\u009b\"}\n");
     }
 
     #[test]

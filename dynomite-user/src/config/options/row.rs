@@ -141,14 +141,20 @@ impl OptionKind {
             text.chars().count() > 2 && text.starts_with(is_mark) && text.ends_with(is_mark)
         };
         let is_quote = |c: char| STRAIGHT.contains(c) || CURLY.contains(c);
+        let is_in = |start, end| text.starts_with(start) && text.ends_with(end);
+        let joins_words = |word: &&str| word.trim_end_matches(';').contains([';', '；', '，', '、']);
         match self {
             OptionKind::Secret if is_between(&[CURLY]) => Some("curly quotes"),
+            OptionKind::Secret if is_in("$(", ")") || is_in("{{", "}}") => {
+                Some("the marks of a placeholder other than ${NAME}")
+            }
             OptionKind::Text | OptionKind::Path if is_between(&[STRAIGHT, CURLY]) => Some("quotes"),
             // `init` of release 0.2.0 has written such prefixes, and their clusters keep them.
             OptionKind::Words if text.starts_with('[') => None,
             OptionKind::Words if self.elements(text).iter().any(|word| word.trim_matches(is_quote) != *word) => {
                 Some("quotes")
             }
+            OptionKind::Words if self.elements(text).iter().any(joins_words) => Some("separators other than commas"),
             OptionKind::Words
                 if self.elements(text).concat().contains(|c: char| is_invisible(c) || c.is_whitespace()) =>
             {
