@@ -198,6 +198,12 @@ dyn_o_mite:
   # One of: auto, plain, log
   replication: auto
 
+  # sync: with the log, a quorum write is on the disks of a majority before its reply. relaxed: no reply waits
+  # for a disk, and a power failure of several hosts can lose the writes of the last second. A cache is always
+  # relaxed.
+  # One of: sync, relaxed
+  durability: sync
+
   # The memory of the log, for the entries that other replicas lack and for their keys. Unset: at most a
   # quarter of memory_bytes_max.
   # Bytes, 1048576 to 1099511627776. Live

@@ -13,8 +13,12 @@ use nix::unistd::Pid;
 use crate::{allocated, start};
 
 /// The command, its clients, and its budgets of allocations and of datastore commands.
-const BUDGETS: [(&str, usize, f64, f64); 4] =
+type Budget = (&'static str, usize, f64, f64);
+
+const RELAXED: [Budget; 4] =
     [("GET", 1, 12.0, 2.0), ("SET", 1, 25.0, 8.0), ("GET", 50, 0.8, 1.1), ("SET", 50, 1.4, 0.3)];
+/// With syncs, both followers get each decision at once, and a further message when the leader's disk has it.
+const SYNCED: [Budget; 4] = [RELAXED[0], ("SET", 1, 38.0, 8.0), RELAXED[2], RELAXED[3]];
 /// The marker's checks, the followers' batches and the reports cost so many allocations and commands a second.
 const PERIODIC: f64 = 2000.0;
 /// Other tasks and a busy machine only add to the counts, so the cheapest of so many parts counts.
@@ -43,9 +47,14 @@ fn use_one_core() {
 
 pub fn check() {
     use_one_core();
-    let Some(datastores) = (0..3).map(|_| Datastore::redis()).collect::<Option<Vec<_>>>() else { return };
+    let Some(datastores) = (0..6).map(|_| Datastore::redis()).collect::<Option<Vec<_>>>() else { return };
+    check_cluster(&datastores[..3], "durability: relaxed", RELAXED);
+    check_cluster(&datastores[3..], "durability: sync", SYNCED);
+}
+
+fn check_cluster(datastores: &[Datastore], durability: &str, budgets: [Budget; 4]) {
     let lines = ["replication: log", "workers: 1", "read_consistency: dc_quorum", "write_consistency: dc_quorum"];
-    let shape = lines.into_iter().fold(Shape::redis(1, 3, 1), Shape::line);
+    let shape = lines.into_iter().fold(Shape::redis(1, 3, 1), Shape::line).line(durability);
     let places = cluster::places(&shape);
     let settings = [0, 1, 2].map(|at| cluster::settings(&shape, &places[at], &places, Some(&datastores[at])));
     let follower = settings.each_ref().map(start)[2];
@@ -75,7 +84,7 @@ pub fn check() {
         ((executed() - before) as f64) < PERIODIC * start.elapsed().as_secs_f64()
     });
 
-    let mut measured = BUDGETS;
+    let mut measured = budgets;
     for (command, clients, allocations, commands) in &mut measured {
         let (request, expected) = match *command {
             "GET" => (words("GET key"), format!("$100\r\n{value}\r\n")),
@@ -104,5 +113,5 @@ pub fn check() {
         }
     }
     println!("{measured:.1?}");
-    assert!(measured.iter().zip(BUDGETS).all(|(one, budget)| one.2 <= budget.2 && one.3 <= budget.3), "{measured:.1?}");
+    assert!(measured.iter().zip(budgets).all(|(one, budget)| one.2 <= budget.2 && one.3 <= budget.3), "{measured:.1?}");
 }

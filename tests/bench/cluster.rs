@@ -31,6 +31,8 @@ pub enum Part {
     Traffic,
     /// The same cluster in proportion to C Dynomite, with the targets; it needs --c-dynomite
     AgainstC,
+    /// The same while both sync each write before its reply
+    Durable,
     Forwarded,
     Clients,
     Racks,
@@ -47,6 +49,7 @@ pub fn run(args: &Args) -> Result<()> {
         Part::Quorum => quorum::run(args),
         Part::Traffic => traffic::run(args),
         Part::AgainstC => against_c::run(args),
+        Part::Durable => against_c::with_syncs(args),
         Part::Forwarded => forwarded(args),
         Part::Clients => cluster_clients(args),
         Part::Racks => replicated(args, "Three racks", &Shape::plain(1, 3, 1)),

@@ -35,6 +35,7 @@ mod log_large_keys;
 mod log_levels;
 mod log_losses;
 mod log_outages;
+mod log_power;
 mod log_progress;
 mod log_readiness;
 mod log_refusals;

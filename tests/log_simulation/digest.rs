@@ -27,6 +27,7 @@ pub fn add(now: u64, node: usize, output: &Output) {
             match change {
                 FileChange::Append(records) => bytes.extend(records.clone().into_vec()),
                 FileChange::Begin(segment) => bytes.extend_from_slice(&segment.start),
+                FileChange::SyncAside(_) => bytes.push(2),
                 FileChange::Sync => bytes.push(1),
                 FileChange::DeleteAll => bytes.push(0),
             }

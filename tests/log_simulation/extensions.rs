@@ -60,8 +60,13 @@ fn such_a_lock_has_one_holder_if_the_followers_have_lost_the_reply_to_the_extens
     }
     world.run(1000);
     for at in (0..3).filter(|at| *at != leader) {
-        assert!(kill_after(&mut world, at, b"PEXPIREAT"));
         world.nodes[at].datastore_paused_until = 0;
+        // A periodic batch may be ahead of the extension.
+        let limit = world.now + 100;
+        while !kill_after(&mut world, at, b"PEXPIREAT") {
+            assert!(world.now < limit);
+            world.step();
+        }
         world.start(at);
     }
     world.run(3000);

@@ -37,6 +37,8 @@ pub enum Fault {
     DiskFull,
     /// The datastore takes milliseconds for each command.
     SlowDatastore,
+    /// A sync takes up to a second and a half, until `Start`.
+    SlowDisk,
     /// Another client flushes the database of the marker, in one datastore or in all. memcached evicts the markers.
     FlushMarker,
     Join,
@@ -48,6 +50,8 @@ pub enum Fault {
     DatastoreRollback,
     DatastoreEmptied,
     PowerFailure,
+    /// All hosts lose their power together, or those of one datacenter.
+    Blackout,
     DiskLost,
     /// A node comes back without its disk just when the leader is cut off, and all other links work again.
     Amnesia,
@@ -76,6 +80,8 @@ pub const CHANGES: &[Fault] =
 
 /// A datastore lags if it takes so many microseconds for a command.
 const LAGGING: u64 = 1000;
+/// A disk is slow if a sync takes so many milliseconds.
+pub const SLOW_SYNC: u64 = 100;
 pub const YEAR: i64 = 365 * 86_400_000;
 /// After the end of that fault it still works so many milliseconds on its last batch, which could otherwise take minutes.
 const BACKLOG_MAX: u64 = 2500;
@@ -97,7 +103,7 @@ impl Fault {
             }
             _ => return None,
         };
-        Some(Lost { log, data })
+        Some(Lost { log, data, keeps_decisions: false })
     }
 
     pub fn changes_ring(self) -> bool {
@@ -162,6 +168,8 @@ pub fn inject(fault: Fault, at: usize, world: &mut World) {
             let node = &mut world.nodes[at];
             (node.is_datastore_up, node.datastore.is_refusing, node.is_disk_full) = (true, false, false);
             node.slowness.micros_per_command %= LAGGING;
+            node.sync_millis %= SLOW_SYNC;
+            node.files.end_syncs_by(world.now + node.sync_millis);
             node.jump = 0;
             node.end_backlog_by(world.now + BACKLOG_MAX);
             world.start(at);
@@ -179,6 +187,11 @@ pub fn inject(fault: Fault, at: usize, world: &mut World) {
         }
         Fault::DiskFull => world.nodes[at].is_disk_full = true,
         Fault::SlowDatastore => world.nodes[at].slowness.micros_per_command += LAGGING * world.random.u64(1..40),
+        Fault::SlowDisk => {
+            let node = &mut world.nodes[at];
+            node.sync_millis = node.sync_millis % SLOW_SYNC + SLOW_SYNC * world.random.u64(1..15);
+        }
+        Fault::Blackout => world.members().into_iter().for_each(|at| inject(Fault::PowerFailure, at, world)),
         Fault::FlushMarker => {
             let nodes = if world.random.bool() { at..at + 1 } else { 0..count };
             nodes.for_each(|at| match &mut world.nodes[at].memcached {
@@ -212,7 +225,7 @@ pub fn inject(fault: Fault, at: usize, world: &mut World) {
         Fault::DatastoreRollback | Fault::DatastoreEmptied | Fault::PowerFailure | Fault::DiskLost => {
             if matches!(fault, Fault::PowerFailure | Fault::DiskLost) {
                 world.kill(at, false);
-                world.lose_files(at, fault == Fault::PowerFailure);
+                if fault == Fault::PowerFailure { world.tear_files(at) } else { world.lose_files(at, false) }
             }
             world.disconnect(at);
             // The datastore may be on another host.

@@ -33,6 +33,10 @@ pub enum Feature {
     Overflow,
     /// The clock of one host at a time is minutes or a year off.
     ClockJumps,
+    /// Syncs take milliseconds, some disks become slow, and all hosts lose their power together.
+    Blackouts,
+    /// About half of the nodes have `durability: relaxed`.
+    Relaxed,
 }
 
 /// Each feature with the percentage of the seeds that have it.
@@ -56,6 +60,8 @@ const SHARES: &[(Feature, u8)] = &[
     (Feature::Overflow, 6),
     (Feature::ClockJumps, 6),
 ];
+/// The same for the further features of seeds whose replicas can sync.
+const SHARES_WITH_SYNCS: &[(Feature, u8)] = &[(Feature::Blackouts, 20), (Feature::Relaxed, 15)];
 
 /// The checks of `clients` know only the loss of one host in an episode.
 const BEYOND_FIXED_KEYS: &[Feature] = &[
@@ -69,6 +75,7 @@ const BEYOND_FIXED_KEYS: &[Feature] = &[
     Feature::LimitedLinks,
     Feature::SlowDatastores,
     Feature::ClockJumps,
+    Feature::Blackouts,
 ];
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -79,9 +86,10 @@ impl Features {
         Features(features.iter().fold(0, |bits, feature| bits | 1 << *feature as u32))
     }
 
-    pub fn random(random: &mut fastrand::Rng) -> Features {
+    pub fn random(random: &mut fastrand::Rng, has_syncs: bool) -> Features {
+        let shares = SHARES.iter().chain(SHARES_WITH_SYNCS.iter().filter(|_| has_syncs));
         let mut chosen: Vec<Feature> =
-            SHARES.iter().filter(|(_, percent)| random.u8(..100) < *percent).map(|(feature, _)| *feature).collect();
+            shares.filter(|(_, percent)| random.u8(..100) < *percent).map(|(feature, _)| *feature).collect();
         // Large values are a danger on limited links.
         chosen.extend((chosen.contains(&Feature::LargeValues) && random.bool()).then_some(Feature::LimitedLinks));
         if chosen.iter().any(|feature| BEYOND_FIXED_KEYS.contains(feature)) {
@@ -102,6 +110,7 @@ impl Features {
 
 impl fmt::Debug for Features {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_list().entries(SHARES.iter().map(|(feature, _)| feature).filter(|one| self.has(**one))).finish()
+        let all = SHARES.iter().chain(SHARES_WITH_SYNCS).map(|(feature, _)| feature);
+        out.debug_list().entries(all.filter(|one| self.has(**one))).finish()
     }
 }

@@ -200,7 +200,7 @@ fn a_restored_snapshot_uses_no_number_of_its_stream_again() {
         (0..2).for_each(|_| assert!(ask(&mut world, 2, 2, "INCRBY n 10").starts_with(':')));
         world.restore(2, &snapshot, Restored::Host);
         // Nothing tells this start from one after a stop in order.
-        world.nodes[2].boot = boot;
+        (world.nodes[2].boot, world.nodes[2].files.is_copy) = (boot, false);
         isolate(&mut world, 2);
         world.start(2);
         world.run(2000);

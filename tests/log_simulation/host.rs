@@ -35,6 +35,8 @@ impl World {
             self.kill(at, false);
             self.lose_files(at, false);
             self.nodes[at].files = snapshot.files.clone();
+            // The node notices copied files by itself. After the restore of a whole disk, the operator must tell it.
+            self.nodes[at].files.is_copy = true;
         }
         if part != Restored::Files {
             self.disconnect(at);

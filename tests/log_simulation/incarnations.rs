@@ -1,15 +1,15 @@
-//! A host that loses its power has forgotten what it has confirmed, so its vote must not count.
+//! A relaxed replica that loses its power has forgotten what it has confirmed, so its vote must not count.
 
 use dynomite_log::rules::Rule;
 
 use crate::histories::with_and_without;
 use crate::shards::{ask, replies};
-use crate::votes::at_quorum;
+use crate::votes::relaxed_at_quorum;
 
 #[test]
 fn a_replica_that_may_have_lost_its_last_records_elects_no_leader() {
     let [with, without] = with_and_without(Rule::Incarnation, || {
-        let (mut world, leader, [cut_off, failed]) = at_quorum();
+        let (mut world, leader, [cut_off, failed]) = relaxed_at_quorum();
         world.kill(cut_off, true);
         // The files and the datastore of this node are saved now, and next in a second.
         world.run(1001 - (world.now + 1000 - 100 * failed as u64) % 1000);

@@ -16,6 +16,14 @@ use crate::world::World;
 pub struct Lost {
     pub log: bool,
     pub data: bool,
+    /// The log has lost only what it had not synced, and so no write that it has confirmed at a quorum level.
+    pub keeps_decisions: bool,
+}
+
+impl Lost {
+    fn may_forget(self, request: &Request) -> bool {
+        self.log && (!self.keeps_decisions || request.level == Level::One)
+    }
 }
 
 struct Loss {
@@ -52,7 +60,7 @@ impl Episode {
     }
 
     /// Returns the number of racks that have had such a loss, or that a node has left.
-    fn racks_without(&self, is_meant: fn(Lost) -> bool) -> usize {
+    fn racks_without(&self, is_meant: impl Fn(Lost) -> bool) -> usize {
         let struck = self.losses.iter().filter(|loss| is_meant(loss.lost)).map(|loss| loss.rack);
         struck.chain(self.departed.iter().copied()).collect::<BTreeSet<_>>().len()
     }
@@ -192,9 +200,10 @@ impl Losses {
     /// Returns true if every log that knew of the request may be lost, so that no node can report its loss.
     pub fn may_be_forgotten(&self, request: &Request) -> bool {
         self.episodes.iter().any(|episode| {
-            let logs = || episode.losses.iter().filter(|loss| loss.lost.log);
+            let logs = || episode.losses.iter().filter(|loss| loss.lost.may_forget(request));
             logs().any(|loss| loss.at >= request.began)
-                && (request.ended() >= episode.settled || episode.racks_without(|lost| lost.log) == self.racks.len())
+                && (request.ended() >= episode.settled
+                    || episode.racks_without(|lost| lost.may_forget(request)) == self.racks.len())
         })
     }
 
@@ -202,7 +211,7 @@ impl Losses {
     pub fn includes_logs_of(&self, request: &Request) -> bool {
         let racks = self.racks_of(request.datacenter);
         self.episodes.iter().filter(|episode| request.ended() >= episode.settled).any(|episode| {
-            let is_near = |loss: &&Loss| loss.datacenter == request.datacenter && loss.lost.log;
+            let is_near = |loss: &&Loss| loss.datacenter == request.datacenter && loss.lost.may_forget(request);
             let near = || episode.losses.iter().filter(is_near);
             near().any(|loss| loss.at >= request.began)
                 && 2 * near().map(|loss| loss.rack).collect::<BTreeSet<_>>().len() > racks
@@ -217,7 +226,7 @@ impl Losses {
             return true;
         }
         // A datastore that loses its data gets them back from its log and one complete replica.
-        let may_lose = |loss: &Loss| loss.at >= request.began && (loss.lost.log || all_racks > 1);
+        let may_lose = |loss: &Loss| loss.at >= request.began && (loss.lost.may_forget(request) || all_racks > 1);
         let racks = self.racks_of(request.datacenter);
         let is_majority = 2 * near().map(|loss| loss.rack).collect::<BTreeSet<_>>().len() > racks;
         // A quorum write survives the loss of all its logs, because the leader's datastore has it.

@@ -70,6 +70,8 @@ mod own_writes;
 mod pace;
 #[cfg(test)]
 mod planned;
+#[cfg(test)]
+mod power;
 mod progress;
 #[cfg(test)]
 mod random_lives;
@@ -140,7 +142,7 @@ use faults::Fault::{
 };
 use features::{Feature, Features};
 use known::{KNOWN, Known};
-use schedule::{FIRST_WITH_CHANGES, Focus, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED};
+use schedule::{FIRST_WITH_CHANGES, Focus, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED, WITH_SYNCS};
 use verdict::{Counts, Kind, Verdict};
 
 /// A rule with a part of the message that its absence must cause, the faults that show it soonest, and the seed at
@@ -216,6 +218,9 @@ struct Args {
     /// Play the seeds whose faults have their own generator, and so stay the same when the log sends other messages
     #[arg(long)]
     stable_faults: bool,
+    /// Play the seeds in which no replica syncs, because the log keeps its oldest version
+    #[arg(long)]
+    without_syncs: bool,
     /// Give each seed exactly these features
     #[arg(long, value_delimiter = ',', num_args = 0..)]
     features: Option<Vec<Feature>>,
@@ -335,6 +340,7 @@ impl Args {
             (is_wide && !self.memcached && self.from & WITH_MEMCACHED == 0, WIDE),
             (self.memcached, WITH_MEMCACHED),
             (self.stable_faults, STABLE_FAULTS),
+            (!self.without_syncs && !self.planted && !self.memcached, WITH_SYNCS),
         ];
         // `--from` also takes the whole number that a failure has printed.
         let first = bits.into_iter().filter(|(is_set, _)| *is_set).fold(self.from, |seed, (_, bit)| seed | bit);
@@ -438,7 +444,8 @@ mod tests {
 
     #[test]
     fn the_first_seeds_pass() {
-        for seed in (0..3).chain([super::FIRST_WITH_CHANGES, super::WITH_DATABASES, super::WIDE]) {
+        let seeds = (0..3).chain([super::FIRST_WITH_CHANGES, super::WITH_DATABASES, super::WIDE]);
+        for seed in seeds.flat_map(|seed| [seed, seed | super::WITH_SYNCS]) {
             assert_eq!(super::run(seed, &[], None), Ok(()), "seed {seed}");
         }
     }

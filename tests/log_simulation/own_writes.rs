@@ -32,7 +32,8 @@ fn behind_failed_disk() -> (World, String) {
     world.nodes[0].is_disk_full = true;
     assert!(ask(&mut world, 0, 2, "SET other 1").starts_with("-ERR"));
     world.cuts.clear();
-    world.run(1000);
+    // A change of the leader would begin a call's wait anew, so the lead first moves to the preferred replica.
+    world.run(4000);
     (world, "k".to_owned())
 }
 

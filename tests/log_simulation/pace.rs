@@ -4,7 +4,7 @@ use dynomite_tests::resp::words;
 
 use crate::histories::QUORUM;
 use crate::shards::{ask, replies};
-use crate::votes::at_quorum;
+use crate::votes::{at_quorum, relaxed_at_quorum};
 use crate::world::World;
 
 #[test]
@@ -111,8 +111,8 @@ fn a_client_that_lowers_its_level_under_a_steady_load_reads_its_own_writes() {
 }
 
 #[test]
-fn an_idle_follower_gets_all_decisions_in_fewer_messages_and_takes_the_place_of_a_dead_one() {
-    let (mut world, leader, followers) = at_quorum();
+fn an_idle_relaxed_follower_gets_all_decisions_in_fewer_messages_and_takes_the_place_of_a_dead_one() {
+    let (mut world, leader, followers) = relaxed_at_quorum();
     world.jitter = 0;
     (10..30).for_each(|client| assert_eq!(ask(&mut world, leader, client, QUORUM), "+OK\r\n"));
     let write = |world: &mut World| {

@@ -11,7 +11,7 @@
 //! | a node of the scope stops, is paused, or loses a link, its datastore, its disk or its state | then, or in the next 2 s |
 //! | a link of the scope is dead, and a fault elsewhere may take away its relay | the same |
 //! | the client's node stops or is paused | meanwhile, or in the next second |
-//! | a datastore of the scope lags; at a quorum level only that of a leader, or of the client's rack | the same |
+//! | a datastore or a disk of the scope lags; at a quorum level only that of a leader, or of the client's rack | the same |
 //! | a datastore of the scope hangs with a client's script, whose time limit may not be over | the same |
 //! | the client's node reaches no sound replica, or at a quorum level no sound majority | the same |
 //! | more than one link of the scope is dead, or one while a node is broken | the same |
@@ -28,7 +28,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::faults::lags;
+use crate::faults::{SLOW_SYNC, lags};
 use crate::model::Level;
 use crate::world::{Node, World};
 
@@ -247,6 +247,7 @@ impl Timeline {
             let script_since = self.scripts_since.remove(&at).unwrap_or(world.now);
             let has_script = hangs_with_script(node, world.now);
             self.scripts_since.extend(has_script.then_some((at, script_since)));
+            health.slow |= u64::from(node.sync_millis >= SLOW_SYNC) << at;
             health.slow |= u64::from(lags(node, world.now) || has_script && world.now - script_since < SCRIPT) << at;
         }
         if health.slow != 0 {

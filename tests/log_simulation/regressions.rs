@@ -11,7 +11,7 @@ use crate::faults::Fault::{
 use crate::features::{Feature, Features};
 use crate::histories::{QUORUM, cluster, values};
 use crate::outages::{cut, read};
-use crate::schedule::{FIRST_WITH_CHANGES, Focus, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED};
+use crate::schedule::{FIRST_WITH_CHANGES, Focus, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED, WITH_SYNCS};
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
@@ -57,6 +57,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 1_510_008_904, &[], &[]),
     // A transaction is repeated after a handover, while another key keeps a void write.
     (STABLE + 1_910_003_859, &[], &[]),
+    // A node wakes, sends a call through a relay, and only then reads an old goodbye of the receiver.
+    (WITH_SYNCS + FIRST_WITH_CHANGES + 3, &[], &[Branch::GoodbyeOfSuccessor]),
     // An evicting datastore is flushed before its first keys are counted.
     (STABLE + 720_006_039, &[], &[]),
     // A witness begins its own rebuild while it is asked for a sample.
@@ -201,7 +203,8 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 3_510_001_349, &[], &[Branch::StaleAfterCopy]),
     // Both sides of a long outage have written a key, and the side with the last write has evicted it.
     (STABLE + 3_710_001_518, &[], &[]),
-    (STABLE + 1_610_000_003, &[], &[Branch::SilentSource]),
+    (STABLE + 1_610_000_003, &[], &[]),
+    (STABLE + 1_610_000_006, &[], &[Branch::SilentSource]),
     (STABLE + 27, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
 ];
 
@@ -222,7 +225,9 @@ fn seeds_with_rare_races_pass() {
             let result = crate::run(*seed, faults, Some(Rule::FlushedMarker));
             failures.extend(result.err().map(|why| format!("seed {seed} without its markers: {why}")));
         }
-        assert_reached(branches);
+        let reached = COVERAGE.take().branches;
+        let missed = branches.iter().filter(|branch| !reached.contains(branch));
+        failures.extend(missed.map(|branch| format!("seed {seed} does not reach {branch:?}")));
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

@@ -44,8 +44,9 @@ fn restart(world: &mut World, at: usize, kind: Restart) {
 
 /// Returns the bytes of a SET's entry, those that an idle node sends for each report, and those of its markers.
 fn sizes(world: &mut World) -> [u64; 3] {
+    // The lead returns to the preferred replica, and a report is longer until the disk has that decision.
+    world.run(8000);
     let at = (world.leader().unwrap() + 1) % 3;
-    world.run(2000);
     let [idle, busy] = [0, 50].map(|sets| {
         let before = world.nodes[at].sent.1;
         for step in 0..100 {

@@ -32,6 +32,8 @@ pub const WITH_MEMCACHED: u64 = 1 << 42;
 /// In seeds with this bit the faults have their own generator, so a change in the number of messages leaves them the same.
 /// The other seeds draw faults and delays from one generator.
 pub const STABLE_FAULTS: u64 = 1 << 43;
+/// In seeds with this bit the replicas can sync. In the others the log keeps its oldest version, as during an upgrade.
+pub const WITH_SYNCS: u64 = 1 << 44;
 
 /// After the faults all replicas must be ready within this time, and after the last write equal within that one.
 const RECOVERY: u64 = 10_000;
@@ -199,7 +201,7 @@ impl Run {
             }
             if self.world.rebuild(at) {
                 tracing::info!("{} ms: the operator rebuilds node {at}", self.world.now);
-                self.losses.record(at, Lost { log: true, data: true }, &self.world);
+                self.losses.record(at, Lost { log: true, data: true, keeps_decisions: false }, &self.world);
                 self.timeline.on_loss(at);
                 self.given_up.push((at, self.world.now));
             }
@@ -254,6 +256,12 @@ impl Run {
         if fault == Fault::KillAll && self.features.has(Feature::NoVolume) {
             return self.world.members().into_iter().for_each(|at| self.inject(Fault::Kill, at, settled));
         }
+        if fault == Fault::Blackout {
+            let (mut struck, is_local) = (self.world.members(), self.random.bool());
+            let datacenter_of = |at: usize| self.world.nodes[at].place.datacenter;
+            struck.retain(|one| !is_local || datacenter_of(*one) == datacenter_of(at));
+            return struck.into_iter().for_each(|at| self.inject(Fault::PowerFailure, at, settled));
+        }
         let world = &mut self.world;
         let Place { datacenter, rack, .. } = world.nodes[at].place;
         let has_one_rack =
@@ -266,7 +274,9 @@ impl Run {
             _ => fault.loss(),
         };
         if let Some(lost) = loss {
-            self.losses.record(at, lost, world);
+            let node = &world.nodes[at];
+            let keeps_decisions = fault == Fault::PowerFailure && !node.loses_files && node.files.are_durable();
+            self.losses.record(at, Lost { keeps_decisions, ..lost }, world);
             self.timeline.on_loss(at);
             self.clients.iter_mut().filter(|_| lost.log).for_each(|clients| clients.excuse_since(settled, datacenter));
         }

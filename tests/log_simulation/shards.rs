@@ -177,11 +177,13 @@ fn the_previous_owner_keeps_its_keys_until_the_new_one_has_them() {
     let kept = |without, reboots| {
         WITHOUT.set(without);
         let mut world = start(&[&[0], &[0], &[0], &[0]]);
+        world.restart_all(|node| node.is_relaxed = true);
+        world.run(3000);
         fill(&mut world);
         world.nodes[1].is_datastore_up = false;
         world.join(0, vec![HALF]);
         world.run(3000);
-        // The previous owner loses its vote in a reboot, so only the rule keeps its keys.
+        // A relaxed previous owner loses its vote in a reboot, so only the rule keeps its keys.
         if reboots {
             world.kill(0, true);
             world.lose_files(0, true);

@@ -5,7 +5,17 @@ use crate::world::World;
 
 /// Returns three racks of one node, their leader and its followers. Each node has a client at `dc_quorum` with its number.
 pub fn at_quorum() -> (World, usize, [usize; 2]) {
+    with_clients(World::new(fastrand::Rng::with_seed(1), &[3]))
+}
+
+/// The same with `durability: relaxed`.
+pub fn relaxed_at_quorum() -> (World, usize, [usize; 2]) {
     let mut world = World::new(fastrand::Rng::with_seed(1), &[3]);
+    world.restart_all(|node| node.is_relaxed = true);
+    with_clients(world)
+}
+
+fn with_clients(mut world: World) -> (World, usize, [usize; 2]) {
     world.run(4000);
     (0..3).for_each(|at| assert_eq!(ask(&mut world, at, at, "DYNO_CONFIG:CONN_CONSISTENCY dc_quorum"), "+OK\r\n"));
     let leader = world.leader().unwrap();
@@ -14,7 +24,7 @@ pub fn at_quorum() -> (World, usize, [usize; 2]) {
 
 #[test]
 fn a_replica_whose_datastore_is_ahead_of_its_log_loses_its_vote() {
-    let (mut world, leader, [cut_off, damaged]) = at_quorum();
+    let (mut world, leader, [cut_off, damaged]) = relaxed_at_quorum();
     world.kill(cut_off, true);
     // The files of this node are synced now, and next in a second.
     world.run(1001 - (world.now + 1000 - 100 * damaged as u64) % 1000);

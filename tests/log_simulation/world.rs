@@ -70,6 +70,10 @@ pub struct Node {
     pub is_disk_full: bool,
     /// The disk becomes full after so many more bytes of records.
     pub disk_room: Option<usize>,
+    /// A sync takes from half of this time to all of it. With 0 the writer hears of its end in the next step.
+    pub sync_millis: u64,
+    /// The option `durability` is `relaxed`.
+    pub is_relaxed: bool,
     pub is_stopping: bool,
     /// Its files are gone after the stop.
     pub forgets: bool,
@@ -155,13 +159,23 @@ pub fn settings() -> Settings {
 impl World {
     /// `racks` has the number of racks of each datacenter. Each rack has one node.
     pub fn new(random: fastrand::Rng, racks: &[usize]) -> World {
-        World::with_tokens(random, racks, |_| vec![vec![0]])
+        World::of_version(random, racks, Version::NEWEST, |_| vec![vec![0]])
     }
 
     /// `tokens` returns those of each node of a rack. A node without tokens may join later.
     pub fn with_tokens(
+        random: fastrand::Rng,
+        racks: &[usize],
+        tokens: impl FnMut(&mut fastrand::Rng) -> Vec<Vec<u32>>,
+    ) -> World {
+        World::of_version(random, racks, Version::NEWEST, tokens)
+    }
+
+    /// The same with nodes that read no newer version of the log than this one.
+    pub fn of_version(
         mut random: fastrand::Rng,
         racks: &[usize],
+        version: Version,
         mut tokens: impl FnMut(&mut fastrand::Rng) -> Vec<Vec<u32>>,
     ) -> World {
         let datacenters = racks.iter().zip(0..).flat_map(|(racks, datacenter)| vec![datacenter; *racks]);
@@ -176,7 +190,7 @@ impl World {
         }
         let node =
             |place| Node { place, datastore: Datastore::new(random.u64(..)), is_datastore_up: true, ..Node::default() };
-        let nodes = places.into_iter().map(node).collect();
+        let nodes = places.into_iter().map(node).map(|node| Node { version_max: Some(version), ..node }).collect();
         let (jitter, bytes_max) = ([1, 4, 30][random.usize(..3)], [64 << 20, 2 << 20][random.usize(..2)]);
         let (cuts, replies, deaths, closed, meter) = Default::default();
         let level = ConsistencyLevel::DcOne;
@@ -228,6 +242,7 @@ impl World {
             databases,
             limits: Limits { memory: self.bytes_max, disk, replies: usize::MAX, calls: self.call_bytes_max },
             boot: self.nodes[at].boot.to_string(),
+            syncs: !self.nodes[at].is_relaxed,
             ..settings()
         };
         let settings = Settings { version_max: self.nodes[at].version_max.unwrap_or(Version::NEWEST), ..settings };
@@ -328,7 +343,9 @@ impl World {
         node.datastore.set_clock(millis);
         node.alarms.on_second(millis / 1000);
         if self.now % 1000 == 100 * at as u64 % 1000 {
-            node.files.sync();
+            if !node.files.is_syncing() {
+                node.files.sync();
+            }
             node.saves.truncate(1);
             node.saves.push_front(node.datastore.save());
         }
@@ -406,7 +423,7 @@ impl World {
         let node = &mut self.nodes[at];
         let Some(writer) = &mut node.writer else { return };
         if !writer.is_open() && !node.is_disk_full {
-            writer.open(node.files.read());
+            writer.open(node.files.read(node.boot));
             node.has_news = true;
         }
         let started = node.busy.map(|_| Instant::now());
@@ -419,6 +436,7 @@ impl World {
             assert!(rest.is_empty() || node.memcached.is_some() && may_be_partial, "a reply is unused");
             (node.from_datastore, node.has_news) = (rest, true);
         }
+        self.end_syncs(at);
         self.run_listing(at);
         self.receive(at);
         self.follow_ring(at);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use dynomite_base::{Moment, lock};
 use dynomite_log::call::{Caller, Failure, Outcome, Submission};
-use dynomite_log::{EndTimer, EndsLog, NodeId, Output, Remainder, Settings, Vector, Writer};
+use dynomite_log::{EndTimer, EndsLog, FileChange, NodeId, Output, Remainder, Settings, Vector, Writer};
 use dynomite_mode::NodeOfLog;
 use dynomite_protocol::Key;
 use dynomite_ring::{TokenSet, Topology};
@@ -291,7 +291,12 @@ impl Running {
 
     fn perform(&mut self) {
         let output = self.writer.advance();
-        output.files.into_iter().for_each(|(shard, change)| lock(&self.disk).change(shard, change));
+        for (shard, change) in output.files {
+            if let FileChange::SyncAside(ticket) = change {
+                self.writer.on_synced(shard, ticket);
+            }
+            lock(&self.disk).change(shard, change);
+        }
         self.node.set_readable(self.writer.is_readable());
         match &self.datastore {
             _ if output.closes_datastore => self.lose_datastore(),

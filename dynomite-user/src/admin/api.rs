@@ -216,6 +216,8 @@ documents! {
         lost_entries: u64,
         /// All those writes have lost conflicts after a long outage.
         lost_in_conflicts: bool,
+        /// The node confirms only the writes that its disk has. `disk_slow`: a sync takes over half a second.
+        synced: bool, disk_slow: bool,
         /// How much of their room the entries take that another replica lacks, and whether some of them are dropped.
         backlog_percent: u64, overflowed: bool,
         rebuilding: bool, state_code: LogCode, full: bool,
@@ -285,7 +287,7 @@ impl Job {
 /// Returns a document as one line of JSON.
 pub fn to_line(document: &impl Serialize) -> String {
     // Serialization fails only for a map whose keys are not strings, and no document has one.
-    serde_json::to_string(document).unwrap_or_default() + "\n"
+    super::text::printable_json(&serde_json::to_string(document).unwrap_or_default()) + "\n"
 }
 
 #[cfg(test)]

@@ -290,6 +290,10 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
             let finding = format!("its datastore still lacks the writes of a long outage to {} keys", log.keys_stale);
             found.problem(address, finding, "wait while it copies them, and check its links if the number stays");
         }
+        if log.disk_slow {
+            let finding = "a sync of its log takes over half a second, so quorum writes may wait for that disk";
+            found.warning(address, finding, "look for other load on the disk of state_directory, or replace that disk");
+        }
         if log.keys_refused > 0 {
             let finding = format!("its datastore refuses {} keys", log.keys_refused);
             found.problem(address, finding, "read the node's log, and upgrade that datastore or delete the keys");

@@ -45,8 +45,8 @@ pub use passwords::{PasswordFile, Passwords};
 pub use problem::{Invalid, Problem, located};
 pub use reference::reference;
 pub use value::{
-    ConfiguredDatastore, GuardMode, HotKeysMode, HttpUrl, KernelMode, LocalClients, LogFormat, PeerAllow, ReadFailover,
-    Replication, Secure, StatsLegacy, Xdp,
+    ConfiguredDatastore, Durability, GuardMode, HotKeysMode, HttpUrl, KernelMode, LocalClients, LogFormat, PeerAllow,
+    ReadFailover, Replication, Secure, StatsLegacy, Xdp,
 };
 
 /// The configuration of the node that the package or the image runs.
@@ -99,6 +99,7 @@ pub struct Config {
     /// 0: no limit.
     pub warm_time: Duration,
     pub replication: Replication,
+    pub durability: Durability,
     pub log_bytes_max: Option<usize>,
     pub log_disk_bytes_max: u64,
     /// `None`: `daemon::state_directory` finds the default.
@@ -292,6 +293,7 @@ impl Config {
             replaces: None,
             warm_time: Duration::ZERO,
             replication: Replication::Auto,
+            durability: Durability::Sync,
             log_bytes_max: None,
             log_disk_bytes_max: 8 << 30,
             state_directory: None,

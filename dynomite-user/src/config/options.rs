@@ -16,7 +16,7 @@ use dynomite_ring::tokens_of;
 use dynomite_tls::Migration;
 
 use super::Platform;
-use super::value::{LogFormat, PeerAllow, ReadFailover, Replication, Secure, StatsLegacy, datastore};
+use super::value::{Durability, LogFormat, PeerAllow, ReadFailover, Replication, Secure, StatsLegacy, datastore};
 pub use nested::{CLIENT_TLS, DATASTORE_TLS, HOT_KEYS, KERNEL, PEER_TLS, STATS_TLS};
 use parsers::{HASHES, LEVELS, add_prefix, choose, directory, level, mbuf_size};
 use row::rows;
@@ -166,6 +166,11 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
             "replication" Choice(Replication::NAMES), Is("auto"),
                 "log: replicas apply one log, so they converge and lose no acknowledged write. plain: a node sends each write to all replicas. auto: the log once the cluster has several racks and all nodes support it. A cluster never leaves the log.",
                 |config, value| config.replication = choose(value.text(), Replication::parse, Replication::NAMES)?;
+            "durability" Choice(Durability::NAMES), Is("sync"),
+                "sync: with the log, a quorum write is on the disks of a majority before its reply. relaxed: no reply waits \
+                for a disk, and a power failure of several hosts can lose the writes of the last second. A cache is always \
+                relaxed.",
+                |config, value| config.durability = choose(value.text(), Durability::parse, Durability::NAMES)?;
             "log_bytes_max" Bytes(1 << 20, 1 << 40), Usually("268435456"), live log_bytes_max,
                 "The memory of the log, for the entries that other replicas lack and for their keys. Unset: at most a \
                 quarter of memory_bytes_max.",

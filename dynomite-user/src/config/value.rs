@@ -120,6 +120,12 @@ choices! {
         Plain = "plain",
         Log = "log",
     }
+    /// Whether a quorum write waits for the disks.
+    Durability {
+        #[default]
+        Sync = "sync",
+        Relaxed = "relaxed",
+    }
     LocalClients {
         /// As far as the kernel passes the self-test.
         Auto = "auto",

@@ -28,7 +28,7 @@ use dynomite_state::{Phase, WriteTracker};
 
 use super::cluster::Cluster;
 use super::{conversation, state_file};
-use crate::config::{ByteLimits, Config, Replication};
+use crate::config::{ByteLimits, Config, Durability, Replication};
 use crate::log_writer::{Command, Options, Prepared};
 use node::{ConnectedNode, answer};
 use saved_scripts::SavedScripts;
@@ -121,6 +121,7 @@ impl ModeEnvironment for Cluster {
             limits: self.log_limits(),
             keys_per_second: config.heal_keys_per_second.unwrap_or(Settings::default().keys_per_second),
             adopts_keys: config.replication == Replication::Log,
+            syncs: config.durability == Durability::Sync,
             ..Settings::default()
         }
     }

@@ -27,6 +27,7 @@ impl Thread {
             registry: self.registry,
             station: self.station,
             commands: self.commands,
+            inbox: self.inbox,
             parents: self.writer.histories(),
         })
     }
@@ -53,7 +54,8 @@ impl Thread {
                 self.writer.close(is_synced);
                 let output = self.writer.advance();
                 self.perform(output);
-                self.files.take().filter(|_| is_synced).into_iter().for_each(|files| _ = files.sync());
+                // The next process must not meet a file that this one is about to rename.
+                self.files.take().into_iter().for_each(|files| _ = files.sync());
                 self.lose_datastore();
                 self.links.close_all(&mut self.writer);
                 self.writer.take_place(None);

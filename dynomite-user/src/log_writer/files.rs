@@ -1,7 +1,5 @@
-//! The files of the log: one directory for each shard, with numbered files of which the last one is appended to.
-//! A file that is kept only for a restart of the datastore or for an absent replica ends in `.old` instead of `.log`, and a start does not read it.
-//! A shard that comes from a division or a merge has hard links to the files of the previous shards as such files.
-//! Owns: their names, and the thread that syncs and deletes them. `dynomite_log::record` has their content.
+//! Reads and writes the files of the log. `paths` has their names, `syncer` syncs them, and `dynomite_log::record` has their content.
+//! A shard that comes from a division or a merge has hard links to the files of the previous shards.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -9,17 +7,16 @@ use std::io::{self, Read as _, Seek as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::time::{Duration, Instant};
 
 use dynomite_log::record::{InheritedFile, Recovered, Segment};
 use dynomite_log::{FileChange, FilePiece, Vector};
 
 use super::original;
+use super::paths::{Ending, directory_of, numbers_in};
 use super::pipe::write_chain;
+use super::syncer::{OnSynced, Order, Syncer, name_file};
 use crate::private_files;
 
-const SYNC_PERIOD: Duration = Duration::from_secs(1);
 /// A log is opened only if so much can be written and synced.
 const ROOM_BYTES: usize = 256 << 10;
 
@@ -28,8 +25,7 @@ pub struct Files {
     /// The lock on the directory.
     _lock: File,
     shards: BTreeMap<u64, ShardFiles>,
-    syncer: Sender<SyncOrder>,
-    sync_failure: Receiver<io::Error>,
+    syncer: Syncer,
     has_new_tag: bool,
     room: u64,
 }
@@ -44,46 +40,12 @@ struct ShardFiles {
     retired: Vec<u64>,
 }
 
-enum SyncOrder {
-    /// A shard has a new current file. Once that is synced, the files of `retired` are renamed, and then those of `needless` deleted.
-    Begin {
-        shard: u64,
-        file: Arc<File>,
-        retired: Vec<u64>,
-        needless: Vec<u64>,
-    },
-    Delete {
-        shard: u64,
-        directory: PathBuf,
-    },
-}
-
-fn directory_of(directory: &Path, shard: u64) -> PathBuf {
-    directory.join(format!("{shard:016x}"))
-}
-
-fn path_of(directory: &Path, shard: u64, number: u64) -> PathBuf {
-    directory_of(directory, shard).join(format!("{number:010}.log"))
-}
-
-fn retired_path_of(directory: &Path, shard: u64, number: u64) -> PathBuf {
-    path_of(directory, shard, number).with_extension("old")
-}
-
-/// Returns the numbers that `parse` finds among the names in a directory, in ascending order.
-fn numbers_in(directory: &Path, parse: impl Fn(&str) -> Option<u64>) -> io::Result<Vec<u64>> {
-    let entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
-    let mut numbers: Vec<u64> = entries.iter().filter_map(|entry| parse(entry.file_name().to_str()?)).collect();
-    numbers.sort_unstable();
-    Ok(numbers)
-}
-
-/// Returns the numbers of the files that a start reads. It first deletes the last files if a power failure has left them
-/// empty or all zeros. Their predecessor is retired only after their first sync, so it still has the state.
+/// Returns the numbers of the files that a start reads. It first deletes the last files if they are empty or all zeros,
+/// as a power failure leaves a file that had its name before its first sync. Their predecessor still has the state.
 fn recover_file_numbers(directory: &Path, shard: u64) -> io::Result<Vec<u64>> {
-    let mut numbers = numbers_in(&directory_of(directory, shard), |name| name.strip_suffix(".log")?.parse().ok())?;
+    let mut numbers = Ending::Log.numbers(directory, shard)?;
     while let [_, .., last] = numbers[..] {
-        let path = path_of(directory, shard, last);
+        let path = Ending::Log.path(directory, shard, last);
         if !io::BufReader::new(File::open(&path)?).bytes().all(|byte| matches!(byte, Ok(0))) {
             break;
         }
@@ -103,58 +65,42 @@ fn room_for(directory: &Path) -> io::Result<u64> {
     Ok(system.f_bavail.saturating_mul(system.f_frsize).saturating_add(used) / 2)
 }
 
-/// Runs until the sender is dropped. The first failure goes to `failed`, and ends the thread: after it the kernel may have
-/// dropped records that a later sync would not report.
-fn keep_synced(directory: &Path, orders: &Receiver<SyncOrder>, failed: &Sender<io::Error>) {
-    if let Err(error) = sync_until_closed(directory, orders) {
-        original::forget(directory);
-        let _ = failed.send(io::Error::new(error.kind(), format!("a file cannot be synced: {error}")));
-    }
-}
-
-#[expect(clippy::disallowed_methods, reason = "the period of the syncs is real time")]
-fn sync_until_closed(directory: &Path, orders: &Receiver<SyncOrder>) -> io::Result<()> {
-    let (mut current, mut synced_at) = (BTreeMap::<u64, Arc<File>>::new(), Instant::now());
-    // The directory of a shard may have been deleted since the order.
-    let sync = |path: &Path| File::open(path).ok().map_or(Ok(false), |file| file.sync_all().map(|()| true));
-    loop {
-        match orders.recv_timeout(SYNC_PERIOD.saturating_sub(synced_at.elapsed())) {
-            Ok(SyncOrder::Begin { shard, file, retired, needless }) => {
-                current.insert(shard, file.clone()).into_iter().chain([file]).try_for_each(|file| file.sync_data())?;
-                if sync(&directory_of(directory, shard))? && sync(directory)? {
-                    let old = |number| retired_path_of(directory, shard, number);
-                    retired
-                        .into_iter()
-                        .for_each(|number| _ = fs::rename(path_of(directory, shard, number), old(number)));
-                    needless.into_iter().for_each(|number| _ = fs::remove_file(old(number)));
-                }
-            }
-            Ok(SyncOrder::Delete { shard, directory }) => {
-                // Another shard may have inherited the file.
-                if let Some(file) = current.remove(&shard) {
-                    file.sync_data()?;
-                }
-                let _ = fs::remove_dir_all(directory);
-            }
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => return current.values().try_for_each(|file| file.sync_data()),
+/// Reads the files of a shard, and syncs them, because a process that was killed has not synced its last records.
+fn recover(directory: &Path, shard: u64, boot: &str) -> io::Result<(ShardFiles, Recovered)> {
+    let (mut recovered, mut files) = (Recovered::in_boot(boot), ShardFiles::default());
+    let named = recover_file_numbers(directory, shard)?.into_iter().map(|number| (number, Ending::Log));
+    let new = Ending::New.numbers(directory, shard)?.into_iter().map(|number| (number, Ending::New));
+    for (number, ending) in named.chain(new) {
+        let (path, is_new) = (ending.path(directory, shard, number), matches!(ending, Ending::New));
+        // A failed sync makes the directory a copy, and may have dropped the pages of such a file.
+        if is_new && (!recovered.is_of_this_boot() || original::is_copy(directory)) {
+            fs::remove_file(path)?;
+            continue;
         }
-        if synced_at.elapsed() >= SYNC_PERIOD {
-            synced_at = Instant::now();
-            current.values().try_for_each(|file| sync_if_named(file))?;
+        let logged = recovered.read(&fs::read(&path)?);
+        let logged = logged.map_err(|_| io::Error::other("a newer release has written it, and it is left as it is"))?;
+        File::open(path)?.sync_data()?;
+        if is_new {
+            name_file(directory, shard, number, true)?;
         }
+        files.older.push((number, logged));
+        files.number = number;
     }
-}
-
-/// The kernel syncs a deleted file without an error.
-fn sync_if_named(file: &File) -> io::Result<()> {
-    if file.metadata()?.nlink() == 0 { Err(io::Error::other("somebody has deleted it")) } else { file.sync_data() }
+    if let Some(length) = recovered.torn_at() {
+        let file = File::options().write(true).open(Ending::Log.path(directory, shard, files.number))?;
+        file.set_len(length as u64).and_then(|()| file.sync_data())?;
+    }
+    files.retired = Ending::Old.numbers(directory, shard)?;
+    files.number = files.retired.iter().copied().fold(files.number, u64::max);
+    Ok((files, recovered))
 }
 
 impl Files {
     /// Reads all files. The first change of each shard must begin a file, or delete all.
-    pub fn open(directory: &Path) -> io::Result<(Files, Vec<Recovered>)> {
+    pub fn open(directory: &Path, boot: &str, on_synced: OnSynced) -> io::Result<(Files, Vec<Recovered>)> {
         private_files::create_directory(directory)?;
+        // The log's directory may be new.
+        File::open(directory.join(".."))?.sync_all()?;
         let lock = File::open(directory)?;
         rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive)
             .map_err(|_| io::Error::other("another process has it"))?;
@@ -166,17 +112,7 @@ impl Files {
         fs::remove_file(directory.join("new")).and(room)?;
         let (mut shards, mut contents) = (BTreeMap::new(), Vec::new());
         for shard in numbers_in(directory, |name| u64::from_str_radix(name, 16).ok().filter(|_| name.len() == 16))? {
-            let (mut recovered, mut files) = (Recovered::default(), ShardFiles::default());
-            for number in recover_file_numbers(directory, shard)? {
-                let logged = recovered.read(&fs::read(path_of(directory, shard, number))?);
-                let logged =
-                    logged.map_err(|_| io::Error::other("a newer release has written it, and it is left as it is"))?;
-                files.older.push((number, logged));
-                files.number = number;
-            }
-            files.retired =
-                numbers_in(&directory_of(directory, shard), |name| name.strip_suffix(".old")?.parse().ok())?;
-            files.number = files.retired.iter().copied().fold(files.number, u64::max);
+            let (files, recovered) = recover(directory, shard, boot)?;
             shards.insert(shard, files);
             contents.push(recovered);
         }
@@ -187,17 +123,12 @@ impl Files {
             );
             contents.iter_mut().for_each(Recovered::mark_as_copy);
         }
-        let ((syncer, orders), (failed, sync_failure), synced) = (channel(), channel(), directory.to_owned());
-        std::thread::Builder::new()
-            .name("log-sync".to_owned())
-            .spawn(move || keep_synced(&synced, &orders, &failed))?;
         Ok((
             Files {
                 directory: directory.to_owned(),
                 _lock: lock,
                 shards,
-                syncer,
-                sync_failure,
+                syncer: Syncer::start(directory, on_synced)?,
                 has_new_tag: false,
                 room: room_for(directory).unwrap_or(u64::MAX),
             },
@@ -219,7 +150,8 @@ impl Files {
         let number = self.shards.get(&shard).and_then(|files| files.number.checked_sub(age));
         let number = number.ok_or(io::ErrorKind::NotFound)?;
         // The other thread may rename the file meanwhile.
-        act(path_of(&self.directory, shard, number)).or_else(|_| act(retired_path_of(&self.directory, shard, number)))
+        let [new, log, old] = Ending::ALL.map(|ending| ending.path(&self.directory, shard, number));
+        act(new).or_else(|_| act(log)).or_else(|_| act(old))
     }
 
     /// Reads the last files of a shard, also retired ones. A file that cannot be read leaves a gap, which the writer notices.
@@ -242,8 +174,13 @@ impl Files {
         Ok(bytes)
     }
 
+    /// Returns the error of a sync that has failed.
+    pub fn check(&self) -> io::Result<()> {
+        self.syncer.check()
+    }
+
     pub fn apply(&mut self, changes: &mut Vec<(u64, FileChange)>) -> io::Result<()> {
-        self.sync_failure.try_recv().ok().map_or(Ok(()), Err)?;
+        self.check()?;
         let has_changes = !changes.is_empty();
         changes.drain(..).try_for_each(|(shard, change)| self.change(shard, change))?;
         // The first changes have the new incarnations, so the files need not be known as a copy any longer.
@@ -260,6 +197,10 @@ impl Files {
                 current.map_or(Ok(()), |mut file| write_chain(&mut records, &mut file))
             }
             FileChange::Begin(segment) => self.begin(shard, segment),
+            FileChange::SyncAside(ticket) => {
+                self.syncer.send(Order::Ticket { shard, ticket });
+                Ok(())
+            }
             FileChange::Sync => self.sync(),
             FileChange::DeleteAll => self.delete(shard),
         }
@@ -272,7 +213,7 @@ impl Files {
             let files = self.shards.entry(shard).or_default();
             files.number += 1;
             files.retired.push(files.number);
-            let link = retired_path_of(&self.directory, shard, files.number);
+            let link = Ending::Old.path(&self.directory, shard, files.number);
             failure = self.with_path(file.shard, file.age, |path| fs::hard_link(path, &link)).err().or(failure);
         }
         if let Some(error) = failure {
@@ -284,7 +225,7 @@ impl Files {
         }
     }
 
-    /// A file gets its name when its start is complete, because the start replaces the state of earlier files.
+    /// A file gets its number when its start is complete, because the start replaces the state of earlier files.
     #[cold]
     fn begin(&mut self, shard: u64, segment: Segment) -> io::Result<()> {
         let new = self.directory.join("new");
@@ -293,7 +234,7 @@ impl Files {
         private_files::create_directory(&directory_of(&self.directory, shard))?;
         self.inherit(shard, &segment.inherited);
         let files = self.shards.entry(shard).or_default();
-        fs::rename(&new, path_of(&self.directory, shard, files.number + 1))?;
+        fs::rename(&new, Ending::New.path(&self.directory, shard, files.number + 1))?;
         let file = Arc::new(file);
         if files.current.replace(file.clone()).is_some() {
             files.older.push((files.number, segment.logged));
@@ -305,8 +246,7 @@ impl Files {
         files.retired.extend(&retired);
         let first_kept = files.number.saturating_sub(segment.files_kept as u64);
         let needless = files.retired.extract_if(.., |number| *number < first_kept).collect();
-        // A thread that has ended has left its error.
-        let _ = self.syncer.send(SyncOrder::Begin { shard, file, retired, needless });
+        self.syncer.send(Order::Begin { shard, number: files.number, file, retired, needless });
         Ok(())
     }
 
@@ -318,21 +258,14 @@ impl Files {
             let deleted = directory.with_extension("deleted");
             let _ = fs::remove_dir_all(&deleted);
             fs::rename(directory, &deleted)?;
-            let _ = self.syncer.send(SyncOrder::Delete { shard, directory: deleted });
+            self.syncer.send(Order::Delete { shard, directory: deleted });
         }
         Ok(())
     }
 
     /// Syncs all files.
     pub fn sync(&self) -> io::Result<()> {
-        for (shard, files) in &self.shards {
-            let numbers = files.older.iter().map(|(number, _)| *number).chain([files.number]);
-            numbers
-                .filter_map(|number| File::open(path_of(&self.directory, *shard, number)).ok())
-                .try_for_each(|file| file.sync_data())?;
-            File::open(directory_of(&self.directory, *shard))?.sync_all()?;
-        }
-        File::open(&self.directory)?.sync_all()
+        self.syncer.sync_all()
     }
 }
 
@@ -340,22 +273,8 @@ impl Files {
 mod tests {
     use super::*;
 
-    fn next_error(files: &mut Files) -> Option<io::Error> {
-        (0..30_000).find_map(|_| {
-            std::thread::sleep(Duration::from_millis(1));
-            files.apply(&mut Vec::new()).err()
-        })
-    }
-
-    #[test]
-    fn a_failed_sync_fails_the_next_change_and_makes_the_files_a_copy() {
-        let directory = tempfile::tempdir().unwrap();
-        let (mut files, _) = Files::open(directory.path()).unwrap();
-        // The kernel refuses to sync a device.
-        let file = Arc::new(File::open("/dev/null").unwrap());
-        files.syncer.send(SyncOrder::Begin { shard: 0, file, retired: Vec::new(), needless: Vec::new() }).unwrap();
-        assert!(next_error(&mut files).is_some_and(|error| error.to_string().contains("cannot be synced")));
-        assert!(original::is_copy(directory.path()));
+    fn open(directory: &Path) -> (Files, Vec<Recovered>) {
+        Files::open(directory, "boot", Box::new(|_, _| {})).unwrap()
     }
 
     #[test]
@@ -366,24 +285,36 @@ mod tests {
             FileChange::Begin(Segment { start: start.into(), logged, floor, files_kept: 9, inherited })
         };
         let directory = tempfile::tempdir().unwrap();
-        let (mut files, _) = Files::open(directory.path()).unwrap();
+        let (mut files, _) = open(directory.path());
         let mut changes = vec![(1, begin("a", &[])), (1, begin("b", &[])), (2, begin("c", &[]))];
         changes.extend([(3, begin("d", &[(1, 1), (1, 0), (2, 7), (2, 0)])), (3, FileChange::Sync)]);
         changes.extend([(1, FileChange::DeleteAll), (2, FileChange::DeleteAll)]);
         files.apply(&mut changes).unwrap();
         drop(files);
-        let (files, contents) = Files::open(directory.path()).unwrap();
+        let (files, contents) = open(directory.path());
         let read = |age| files.open_by_age(3, age).and_then(io::read_to_string).unwrap_or_default();
         assert_eq!([4, 3, 2, 1, 0].map(read), ["a", "b", "", "c", "d"]);
         assert_eq!(contents.len(), 1);
     }
 
     #[test]
-    fn a_deleted_file_fails_the_next_change() {
-        let directory = tempfile::tempdir().unwrap();
-        let (mut files, _) = Files::open(directory.path()).unwrap();
-        let file = Arc::new(tempfile::tempfile().unwrap());
-        files.syncer.send(SyncOrder::Begin { shard: 0, file, retired: Vec::new(), needless: Vec::new() }).unwrap();
-        assert!(next_error(&mut files).is_some_and(|error| error.to_string().contains("has deleted")));
+    fn a_file_that_was_never_synced_counts_only_in_its_boot() {
+        let first_file = |boot: &str| {
+            let settings = dynomite_log::Settings { boot: boot.to_owned(), ..Default::default() };
+            let mut writer = dynomite_log::Writer::new(settings, dynomite_log::NodeId(1), 0);
+            writer.set_ring(dynomite_log::Ring::new(&dynomite_ring::topology::sketch("a/r1:0"), true, |_| writer.id()));
+            writer.open(Vec::new());
+            let start = |(_, change)| if let FileChange::Begin(segment) = change { Some(segment.start) } else { None };
+            writer.advance().files.into_iter().find_map(start).unwrap()
+        };
+        for (boot, kept) in [("boot", &[1, 2][..]), ("earlier boot", &[1])] {
+            let directory = tempfile::tempdir().unwrap();
+            fs::create_dir(directory_of(directory.path(), 0)).unwrap();
+            fs::write(Ending::Log.path(directory.path(), 0, 1), first_file(boot)).unwrap();
+            fs::write(Ending::New.path(directory.path(), 0, 2), first_file(boot)).unwrap();
+            assert!(!open(directory.path()).1[0].is_damaged());
+            assert_eq!(Ending::Log.numbers(directory.path(), 0).unwrap(), kept);
+            assert_eq!(Ending::New.numbers(directory.path(), 0).unwrap(), [0; 0]);
+        }
     }
 }

@@ -58,6 +58,11 @@ pub trait Surroundings: Send {
 
 pub enum Command {
     Submit(Vec<Submission>),
+    /// See `Writer::on_synced`.
+    Synced {
+        shard: u64,
+        ticket: u64,
+    },
     /// A connection that another node's writer has opened.
     Link(Stream),
     /// Copy these keys from that replica.
@@ -118,6 +123,7 @@ pub struct Prepared {
     pub(super) registry: Registry,
     pub(super) station: Arc<Station>,
     pub(super) commands: Receiver<Command>,
+    pub(super) inbox: Inbox,
     /// The `Settings::parents` that the previous log of this process has left.
     pub(super) parents: Vec<(TokenSet, Vector)>,
 }
@@ -138,7 +144,7 @@ pub fn prepare() -> io::Result<(Prepared, Inbox)> {
     let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
     let (registry, station) = (poll.registry().try_clone()?, Arc::<Station>::default());
     let inbox = Inbox { commands: sender, waker, station: station.clone(), unix_socket: Arc::default() };
-    Ok((Prepared { poll, registry, station, commands, parents: Vec::new() }, inbox))
+    Ok((Prepared { poll, registry, station, commands, inbox: inbox.clone(), parents: Vec::new() }, inbox))
 }
 
 impl Prepared {

@@ -9,8 +9,10 @@ mod handle;
 mod links;
 mod listing;
 mod original;
+mod paths;
 mod pipe;
 mod station;
+mod syncer;
 mod watchdog;
 
 use std::collections::VecDeque;
@@ -83,6 +85,8 @@ struct Thread {
     /// The same for the writes that may be rolled back.
     open_batches: OpenBatches,
     commands: Receiver<Command>,
+    /// The thread that syncs the files answers through it.
+    inbox: Inbox,
     options: Options,
     writer: Writer,
     surroundings: Box<dyn Surroundings>,
@@ -127,6 +131,7 @@ impl Thread {
             is_readable: false,
             open_batches: OpenBatches::default(),
             commands: prepared.commands,
+            inbox: prepared.inbox,
             options,
             writer,
             surroundings,
@@ -239,6 +244,7 @@ impl Thread {
             self.station.on_taken();
             match command {
                 Command::Submit(submissions) => submissions.into_iter().for_each(|one| self.writer.submit(one)),
+                Command::Synced { shard, ticket } => self.writer.on_synced(shard, ticket),
                 // The caller dials again, and then reaches the process that has the replica.
                 Command::Link(_) if self.claim.is_none() => {}
                 Command::Link(stream) => self.links.accept(stream, &self.writer, &self.registry, self.now),
@@ -297,6 +303,10 @@ impl Thread {
     #[cold]
     fn maintain(&mut self) {
         self.follow_ring(None);
+        // A replica that waits for a sync may write nothing, and only a write would show the failure.
+        if let Some(Err(error)) = self.files.as_ref().map(Files::check) {
+            self.fail(&error, Output::default());
+        }
         if self.stage == Stage::Serving && !self.writer.is_open() && self.opens_at <= self.now {
             self.open();
         }
@@ -323,11 +333,14 @@ impl Thread {
             let name = SocketAddr::from_abstract_name(&self.options.name);
             self.claim = name.and_then(|name| UnixDatagram::bind_addr(&name)).ok();
         }
-        let directory = &self.options.directory;
+        let (directory, boot, inbox) =
+            (self.options.directory.clone(), self.options.settings.boot.clone(), self.inbox.clone());
+        let on_synced = Box::new(move |shard, ticket| inbox.send(Command::Synced { shard, ticket }));
+        let open = move || Files::open(&directory, &boot, on_synced);
         let opened = match self.last_error.is_empty() {
             _ if self.claim.is_none() => return,
-            true => Some(Files::open(directory)),
-            false => self.opening.get_or_insert_with(|| open_aside(directory.clone())).try_recv().ok(),
+            true => Some(open()),
+            false => self.opening.get_or_insert_with(|| open_aside(open)).try_recv().ok(),
         };
         let Some(opened) = opened else { return };
         self.opening = None;
@@ -425,10 +438,10 @@ impl Thread {
     }
 }
 
-fn open_aside(directory: std::path::PathBuf) -> Receiver<Opened> {
+fn open_aside(open: impl FnOnce() -> Opened + Send + 'static) -> Receiver<Opened> {
     let (sender, opened) = channel();
     let failed = sender.clone();
-    let open = move || _ = sender.send(Files::open(&directory));
+    let open = move || _ = sender.send(open());
     if let Err(error) = std::thread::Builder::new().name("log-open".to_owned()).spawn(open) {
         let _ = failed.send(Err(error));
     }

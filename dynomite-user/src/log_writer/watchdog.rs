@@ -21,6 +21,8 @@ const PERIOD: Duration = Duration::from_millis(250);
 const LOOKS: usize = 6;
 /// A write gets one more look for so many bytes.
 const BYTES_A_LOOK: usize = 8 << 20;
+/// The rare sync for which the writer waits gets so many further looks.
+const LOOKS_OF_SYNC: usize = 34;
 
 /// While a thread writes the files: the output that waits for them, and the looks that are left. Whoever takes it goes on.
 type Writing = Arc<Mutex<Option<(Output, usize)>>>;
@@ -57,7 +59,11 @@ fn spawn(shared: &Arc<Station>, ended: &Sender<Option<Prepared>>) -> Writing {
 }
 
 fn size_of_change((_, change): &(u64, FileChange)) -> usize {
-    if let FileChange::Append(records) = change { records.len() } else { 0 }
+    match change {
+        FileChange::Append(records) => records.len(),
+        FileChange::Sync => LOOKS_OF_SYNC * BYTES_A_LOOK,
+        _ => 0,
+    }
 }
 
 /// Returns when the writer has ended, or when this thread is given up.

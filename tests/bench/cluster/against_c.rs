@@ -18,6 +18,7 @@ use crate::suite::{self, Claims, Task};
 use crate::{Args, machine};
 
 const IDLE: Duration = Duration::from_secs(10);
+const RELAXED: &str = "durability: relaxed";
 
 fn start_c(
     args: &Args,
@@ -34,8 +35,9 @@ fn start_c(
 }
 
 /// Starts the cluster of `init`, and returns a follower.
-fn start_secure(site: &mut Site) -> Result<Server> {
+fn start_secure(site: &mut Site, durability: &str) -> Result<Server> {
     let hosts = site.init(1);
+    site.init_with(&format!("--set durability={durability}"), 0);
     site.start_healthy(&hosts).context("redis-server is needed")?;
     let leader = format!("; leader {}:", hosts[0].0);
     until("the first node leads", || site::run(&site.file(hosts[0]), "admin status", 0).matches(&leader).count() == 3);
@@ -60,13 +62,27 @@ fn memory_after(idle: Duration) -> Task {
     Task::new(format!("memory of all nodes {} s after the loads", idle.as_secs()), Unit::Bytes, measure).once()
 }
 
+/// Both sides sync each write before its reply.
+pub fn with_syncs(args: &Args) -> Result<()> {
+    let (directory, mut rest) = (tempfile::tempdir()?, Vec::new());
+    let always = ["--appendonly", "yes", "--appendfsync", "always"];
+    let (of_c, _datastores_of_c) = start_c(args, "C Dynomite", &always, &mut rest)?;
+    let (nodes, datastores) = start_from_init(args, directory.path(), &["workers: 1"])?;
+    let mut site = Site::new(directory.path().join("secure"));
+    let places = [of_c, server_at(LOG, (nodes, FOLLOWER), &datastores, &mut rest), start_secure(&mut site, "sync")?];
+    let targets = [(100, 1, 1, 1.5), (100, 50, 1, 1.7), (100, 50, 16, 5.0), (LARGE_BYTES, 4, 1, 1.0)];
+    let task = |(bytes, connections, depth, ratio)| with_target(Load::new(Verb::Set, bytes, connections, depth), ratio);
+    suite::run(args, "The log against C Dynomite over Redis with appendfsync always", &places, targets.map(task).into())
+}
+
+/// No reply waits for a disk on either side.
 pub fn run(args: &Args) -> Result<()> {
     let (directory, mut rest) = (tempfile::tempdir()?, Vec::new());
     let (of_c, _datastores_of_c) = start_c(args, "C Dynomite", &[], &mut rest)?;
-    let (nodes, datastores) = start_from_init(args, directory.path(), &["workers: 1"])?;
+    let (nodes, datastores) = start_from_init(args, directory.path(), &["workers: 1", RELAXED])?;
     let (writer, redis) = (nodes[0].process().pid(), datastores[0].process().pid());
     let mut site = Site::new(directory.path().join("secure"));
-    let places = [of_c, server_at(LOG, (nodes, FOLLOWER), &datastores, &mut rest), start_secure(&mut site)?];
+    let places = [of_c, server_at(LOG, (nodes, FOLLOWER), &datastores, &mut rest), start_secure(&mut site, "relaxed")?];
     let load = |verb, connections| Load::new(verb, 100, connections, 1);
     for place in &places {
         load(Verb::Get, 1).fill_server(place)?;

@@ -82,7 +82,7 @@ impl Run {
         for at in 0..world.nodes.len() {
             if !world.nodes[at].is_connected && std::mem::take(&mut world.memcached(at).has_dropped_positions) {
                 tracing::info!("{} ms: node {at} has lost its markers", world.now);
-                self.losses.record(at, Lost { log: false, data: true }, world);
+                self.losses.record(at, Lost { data: true, ..Lost::default() }, world);
                 self.timeline.on_loss(at);
             }
         }

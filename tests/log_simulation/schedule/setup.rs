@@ -1,6 +1,8 @@
 //! Chooses the cluster, the clients and the kinds of faults of a seed, and plays it.
 
-use super::{FIRST_WITH_CHANGES, Run, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED};
+use dynomite_log::Version;
+
+use super::{FIRST_WITH_CHANGES, Run, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED, WITH_SYNCS};
 use crate::cache;
 use crate::clients::Clients;
 use crate::datastore::Policy;
@@ -26,6 +28,7 @@ const FEATURE_FAULTS: &[(Feature, &[Fault])] = &[
     (Feature::NoVolume, &[Fault::Kill, Fault::Kill, Fault::Stop]),
     (Feature::Flushes, &[Fault::FlushKeys, Fault::FlushMarker]),
     (Feature::ClockJumps, &[Fault::ClockJump, Fault::ClockJump]),
+    (Feature::Blackouts, &[Fault::Blackout, Fault::Blackout, Fault::SlowDisk]),
     (
         Feature::Snapshots,
         &[Fault::Restore(Restored::Host), Fault::Restore(Restored::Files), Fault::Restore(Restored::Datastore)],
@@ -55,13 +58,14 @@ pub fn play(seed: u64, focus: Focus<'_>) -> Verdict {
     let is_cache = seed & WITH_MEMCACHED != 0;
     let (is_wide, has_databases) = (seed & WIDE != 0 && !is_cache, seed & WITH_DATABASES != 0);
     let features = match is_wide {
-        true => focus.features.unwrap_or(Features::random(&mut wide_random)),
+        true => focus.features.unwrap_or(Features::random(&mut wide_random, seed & WITH_SYNCS != 0)),
         false if is_cache => focus.features.unwrap_or(cache::random_features(&mut wide_random)),
         false => Features::of(&[Feature::FixedKeys]),
     };
     let racks = SHAPES[random.usize(..SHAPES.len())];
     let mut kinds: Vec<Fault> = (0..random.usize(2..7)).map(|_| FAULTS[random.usize(..FAULTS.len())]).collect();
-    let has_changes = seed & !(WITH_DATABASES | WIDE | WITH_MEMCACHED | STABLE_FAULTS) >= FIRST_WITH_CHANGES;
+    let has_changes =
+        seed & !(WITH_DATABASES | WIDE | WITH_MEMCACHED | STABLE_FAULTS | WITH_SYNCS) >= FIRST_WITH_CHANGES;
     if has_changes {
         kinds.extend((0..random.usize(2..8)).map(|_| CHANGES[random.usize(..CHANGES.len())]));
     }
@@ -72,8 +76,9 @@ pub fn play(seed: u64, focus: Focus<'_>) -> Verdict {
     }
     kinds.extend([Fault::Start, Fault::Start, Fault::Reconnect]);
     tracing::info!("racks {racks:?}, faults {kinds:?}, features {features:?}");
-    let mut world =
-        if has_changes { World::with_tokens(random, racks, random_rack) } else { World::new(random, racks) };
+    let version = if seed & WITH_SYNCS == 0 { Version::OLDEST } else { Version::NEWEST };
+    let tokens = |random: &mut _| if has_changes { random_rack(random) } else { vec![vec![0]] };
+    let mut world = World::of_version(random, racks, version, tokens);
     let mut run = Run {
         clients: features.has(Feature::FixedKeys).then(|| Clients::new(&mut world, has_databases)),
         workload: is_wide.then(|| Workload::new(&world, wide_random.fork(), features, has_databases)),
@@ -110,20 +115,21 @@ impl Run {
             node.bandwidth = has(Feature::LimitedLinks).then_some(bandwidth);
             node.loses_files = has(Feature::NoVolume);
             node.policy = if has(Feature::Eviction) { Policy::AllKeys } else { Policy::NoEviction };
+            node.sync_millis = if has(Feature::Blackouts) { self.random.u64(..12) } else { 0 };
+            node.is_relaxed = has(Feature::Relaxed) && self.random.bool();
             if has(Feature::SlowDatastores) {
                 node.slowness = Slowness { micros_per_command: self.random.u64(..200), nanos_per_byte: 2 };
             }
         }
         self.evicting_rack =
             has(Feature::Eviction).then(|| world.nodes[self.random.usize(..world.nodes.len())].place.rack);
-        if has(Feature::Overflow) || has(Feature::LargeValues) {
-            world.bytes_max = if has(Feature::Overflow) { 128 << 10 } else { 64 << 20 };
-            if has(Feature::Overflow) {
-                world.disk_factor = [1, 1, 4, 1000][self.random.usize(..4)];
-            }
-            if has(Feature::LargeValues) {
-                world.call_bytes_max = 32 << 10;
-            }
+        if has(Feature::LargeValues) {
+            (world.bytes_max, world.call_bytes_max) = (64 << 20, 32 << 10);
+        }
+        if has(Feature::Overflow) {
+            (world.bytes_max, world.disk_factor) = (128 << 10, [1, 1, 4, 1000][self.random.usize(..4)]);
+        }
+        if [Feature::Overflow, Feature::LargeValues, Feature::Relaxed].into_iter().any(has) {
             for at in world.members() {
                 world.kill(at, true);
                 world.start(at);

@@ -239,7 +239,10 @@ fn a_flush_is_noticed_whatever_the_counts_say() {
             let mut world = World::new(fastrand::Rng::with_seed(1), &[racks]);
             world.run(start);
             write_quickly(&mut world, 0, sets("old", old));
-            world.run(10);
+            while counts(&mut world)[1] < old {
+                assert!(world.now < start + 5000);
+                world.step();
+            }
             world.flush_datastore(1, Some(0));
             write_quickly(&mut world, 0, sets("new", new));
             world.run(5000);

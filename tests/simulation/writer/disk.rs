@@ -41,7 +41,7 @@ impl Disk {
                 current.into_iter().for_each(|file| file.extend(records.slices().flatten()));
             }
             FileChange::Begin(segment) => shards.entry(shard).or_default().push(segment.start),
-            FileChange::Sync => {}
+            FileChange::Sync | FileChange::SyncAside(_) => {}
             FileChange::DeleteAll => _ = shards.remove(&shard),
         }
     }

@@ -72,6 +72,8 @@ const LOG_SEEDS: &[&str] = &[
     "sim log --narrow --changes --seeds 100",
     "sim log --narrow --databases --changes --seeds 40",
     "sim log --seeds 300",
+    "sim log --features blackouts --seeds 100",
+    "sim log --without-syncs --seeds 100",
     "sim log --databases --changes --seeds 30",
     "sim log --memcached --seeds 40",
     "sim log --memcached --changes --seeds 5",

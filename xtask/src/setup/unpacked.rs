@@ -41,6 +41,7 @@ pub const BASIC: &[Tool] = &[
 pub const FURTHER: &[Tool] = &[
     TWEMPROXY,
     tool(&["libmemcached-tools"], &["memccapable"]),
+    tool(&["e2fsprogs"], &["mkfs.ext4"]),
     tool(&["prometheus"], &["prometheus", "promtool"]),
     tool(&["faketime", "libfaketime"], &["faketime"]),
     Tool { variables: &[("OPENSSL_CONF", "etc/ssl/openssl.cnf")], ..tool(&["openssl"], &["openssl"]) },

@@ -37,6 +37,10 @@ pub struct ShardOutput {
     pub records: Frame,
     /// After these records a new file begins.
     pub segment: Option<Segment>,
+    /// The disk must have that file before the rest of the output is performed.
+    pub awaits_disk: bool,
+    /// The ticket of a sync that begins behind the records and that file.
+    pub sync: Option<u64>,
     pub pieces: Vec<FilePiece>,
     pub closes_datastore: bool,
     /// The datastore has got writes that may not count.
@@ -71,6 +75,8 @@ pub struct Context {
     pub view: View,
     pub stamps: Stamps,
     pub random: fastrand::Rng,
+    /// The ticket of the last sync. A replica must not take the sync of an earlier replica for its own.
+    pub last_ticket: u64,
     pub out: ShardOutput,
     pub events: VecDeque<Event>,
     pub counts: Counts,
@@ -101,6 +107,7 @@ impl Context {
             view: View { settings, id, bytes_max, is_willing: true, publishes_inherited: true, ..View::default() },
             stamps: Stamps::default(),
             random: fastrand::Rng::with_seed(seed),
+            last_ticket: 0,
             out: ShardOutput::default(),
             events: VecDeque::new(),
             counts: Counts::default(),
@@ -117,7 +124,7 @@ impl Context {
     pub fn for_shard(&mut self, tokens: TokenSet) -> Context {
         let (watches, process) = (Watches::new(self.random.u64(..)), self.random.u64(..u64::MAX / 2));
         let mut cx = Context { watches, random: self.random.fork(), counts: Counts::default(), ..self.clone() };
-        (cx.view.tokens, cx.view.process) = (tokens, process);
+        (cx.view.tokens, cx.view.process, cx.last_ticket) = (tokens, process, process);
         cx
     }
 

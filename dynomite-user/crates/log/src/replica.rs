@@ -11,7 +11,7 @@
 //! | `execute` | `Executor`: the calls of a batch; `HeldReplies`: the replies that wait for a majority |
 //! | `redis`, `cache` | the calls for Redis, and those for memcached |
 //! | `streams`, `bridge` | receives and serves entries, or skips those that exist only as keys |
-//! | `retention` | saves the state, drops entries, and gets them back from the files |
+//! | `retention` | saves and syncs the state, drops entries, and gets them back from the files |
 //! | `audit` | `Audit`: notices a Redis that has kept its marker and lost most of its keys |
 //! | `lifecycle` | the start, the search for a source, a rebuild, and the end |
 //! | `service` | says how well the replica can serve |
@@ -43,6 +43,7 @@ use self::execute::Executor;
 use self::execute::held::HeldReplies;
 use self::lifecycle::retirement::Retirement;
 use self::retention::files::Files;
+use self::retention::syncs::Syncs;
 use self::retention::truncation::Checkpoint;
 use self::streams::backlog::Backlog;
 use crate::consensus::election::Election;
@@ -84,6 +85,7 @@ pub struct Replica {
     unconfirmed: UnconfirmedWrites,
     checkpoints: VecDeque<Checkpoint>,
     files: Files,
+    syncs: Syncs,
 
     window: Window,
     recall: Recall,
@@ -197,7 +199,8 @@ impl Replica {
                 if append.base.stream == self.state.stream.origin() => {}
             Message::Append(append) => self.state.election.on_append(from, append, false, cx),
             Message::QuietAppend(append) => self.state.election.on_append(from, append, true, cx),
-            Message::Appended(appended) => self.state.election.on_appended(from, appended),
+            Message::Appended(appended) => self.state.election.on_appended(from, appended, 0),
+            Message::Syncing(appended, unsynced) => self.state.election.on_appended(from, appended, unsynced),
             Message::Heartbeat { term, round } => self.state.election.on_heartbeat(from, term, round, cx),
             Message::HeartbeatReply { term, round, origin } => {
                 self.state.election.on_heartbeat_reply(Voter(from, origin), term, round);
@@ -258,6 +261,7 @@ impl Replica {
             return;
         }
         self.streams.review_soon();
+        cx.view.has_slow_disk = self.syncs.is_slow(cx.now);
         self.state.election.review_succession(&self.state.log, cx);
         self.executor.marks.mark_position(&self.state.log, cx);
         self.truncate(cx);

@@ -183,6 +183,7 @@ impl Router {
             state,
             last_sent: None,
             unlinked_at: None,
+            is_relayed: false,
             offer: None,
             blocking,
         };

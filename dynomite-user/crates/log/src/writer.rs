@@ -153,6 +153,15 @@ impl Writer {
         replies.map(|replies| &mut replies.stages).chain(observed).for_each(|times| times.add(Stage::Disk, took));
     }
 
+    /// The sync of a `FileChange::SyncAside` has succeeded.
+    #[inline]
+    pub fn on_synced(&mut self, shard: u64, ticket: u64) {
+        if let Some(Shard { replica: Some(replica), cx, wakes_at, .. }) = self.shards.get_mut(&shard) {
+            replica.on_synced(ticket, cx);
+            *wakes_at = Moment(0);
+        }
+    }
+
     /// Sets the commands at the start of the next connection to the datastore. Call it while there is none.
     pub fn set_greeting(&mut self, greeting: Vec<Vec<u8>>) {
         if self.cx.settings.greeting != greeting {
@@ -355,8 +364,10 @@ impl Writer {
         }
         if out.segment.is_some() || !out.pieces.is_empty() {
             self.out.files.extend(out.segment.take().map(|segment| (id, FileChange::Begin(segment))));
+            self.out.files.extend(std::mem::take(&mut out.awaits_disk).then_some((id, FileChange::Sync)));
             self.out.pieces.extend(out.pieces.drain(..).map(|piece| (id, piece)));
         }
+        self.out.files.extend(out.sync.take().map(|ticket| (id, FileChange::SyncAside(ticket))));
         self.out.closes_datastore |= std::mem::take(&mut out.closes_datastore);
         self.rollbacks += u64::from(std::mem::take(&mut out.has_rollback));
         self.datastore.send(Sender::Shard(id), &mut out.to_datastore, self.memcached.as_deref_mut(), &mut self.out);

@@ -160,6 +160,8 @@ impl LogStatus {
             version_max,
             diverged_from,
             lost_entries: log["lost_entries"].as_u64().unwrap_or(0),
+            synced: log["synced"] == 1,
+            disk_slow: log["disk_slow"] == 1,
             lost_in_conflicts: log["lost_in"] == "conflicts",
             reduced_percent: log["reduced_percent"].as_u64().unwrap_or(0),
             backlog_percent: log["backlog_percent"].as_u64().unwrap_or(0),

@@ -148,6 +148,9 @@ impl Sections for ShownLog {
             "the newest version of the log that this node reads",
             Version::NEWEST.number().into(),
         );
+        let is_synced = status.shards > 0 && !status.is_relaxed;
+        section.gauge("synced", "1 while this node confirms only the writes that its disk has", is_synced.into());
+        section.gauge("disk_slow", "1 while a sync of the log takes over half a second", status.has_slow_disk.into());
         section.gauge("shards", "the shards that this node owns", status.shards as u64);
         section.gauge("shards_led", "the shards that this node leads", status.shards_led as u64);
         section.gauge(
@@ -208,6 +211,8 @@ impl Sections for ShownLog {
         section.text("double_pops_key", "a list with double_pops", counts.double_pops.key.clone());
         for (name, help, count) in [
             ("batches", "transactions on the datastore", counts.batches),
+            ("syncs", "syncs of the log's files, unless the node is relaxed", counts.syncs),
+            ("sync_micros", "the time of those syncs in microseconds", counts.sync_micros),
             ("entries_made", "entries of this replica", counts.entries_made),
             ("entries_received", "entries of other replicas, apart from proposed decisions", counts.entries_received),
             ("conflicts", "effects that were concurrent with another one on their key", counts.conflicts),

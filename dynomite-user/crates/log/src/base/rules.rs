@@ -47,6 +47,12 @@ pub enum Rule {
     Incarnation,
     /// A decision counts when a majority has confirmed it.
     Majority,
+    /// A vote leaves, and a replica counts toward a commit, only for what its disk has.
+    Sync,
+    /// A follower commits by itself only what the leader's disk has, too.
+    LeaderSync,
+    /// After a power failure, a datastore that is ahead of the log waits until the log has caught up.
+    LostTail,
     /// The entries behind a damaged record are reported if no replica has them.
     Unread,
     /// A flush counts as intended only if it has reached the absent replicas, too.

@@ -1,18 +1,20 @@
 //! The leader of a shard in one datacenter, and the order of its decisions. The rules are those of Raft, with five differences:
 //!
-//! - Nothing is synced before a reply. A replica that may have lost records has a new incarnation, which is another voter. The
-//!   leader removes the old voter and then adds the new one.
+//! - A replica that may have lost a vote or a confirmed decision has a new incarnation, which is another voter. The leader
+//!   removes the old voter and then adds the new one. So a replica that does not sync can take part, too.
 //! - If the voters that still exist are no majority, all replicas together elect a leader. It starts a new stream of decisions, so
 //!   no number is used twice. A new cluster begins in this way.
 //! - Only decisions that are not committed are proposed. Committed ones are entries like all others, and any replica passes them on.
 //! - A follower that is a majority together with the leader commits what it accepts, which saves its clients a round trip.
 //! - A vote names the entries of other datacenters for which clients have waited, and counts when the candidate has them.
 //!
-//! `docs/internals/log.md` has the safety argument. This file has the state and the follower; `campaign` and `leader` have the
-//! other roles. `voters` changes the voters, `succession` passes the lead on, and `thrift` saves messages.
+//! `docs/internals/log.md` has the safety argument. This file has the state; `follower`, `campaign` and `leader` have the roles.
+//! `promise` says what the disk has, `voters` changes the voters, `succession` passes the lead on, and `thrift` saves messages.
 
 mod campaign;
+mod follower;
 mod leader;
+mod promise;
 mod succession;
 mod thrift;
 mod voters;
@@ -25,22 +27,20 @@ use dynomite_base::Moment;
 
 use self::campaign::Campaign;
 use self::leader::Leadership;
-use crate::base::rules::{Rule, invariant};
-use crate::consensus::delay;
+use crate::base::rules::invariant;
 use crate::context::{Context, Event};
 use crate::model::entry::{Base, Entry, Term, Voter};
 use crate::model::marker::Executed;
 use crate::model::position::{NodeId, Origin, Vector};
 use crate::storage::record::Record;
 use crate::storage::store::Store;
-use crate::transport::message::{Append, Appended, Message};
+use crate::transport::message::{Append, Appended};
 use crate::transport::view::View;
+pub use promise::Promise;
 pub use thrift::Demand;
 
 /// A replica that has heard its leader within this time gives no vote. No guarantee depends on it.
 const LEASE: Duration = Duration::from_secs(1);
-/// The number of appends that wait for earlier entries. The leader repeats those that are dropped.
-const EARLY_MAX: usize = 1024;
 
 #[derive(Clone, Default)]
 enum Role {
@@ -76,7 +76,13 @@ pub struct Election {
     accepted: (Appended, Option<NodeId>),
     /// Until this time it waits for another message to the leader.
     acknowledges_at: Option<Moment>,
+    /// The last decision that the leader of this term is known to have on its disk.
+    synced_by_leader: (Term, u64),
     yields_until: Moment,
+    /// What the disk has. `None`: nothing waits for the disk.
+    synced: Option<Promise>,
+    /// A vote that leaves when the disk has it: the candidate and its term.
+    owed_vote: Option<(NodeId, Term)>,
 }
 
 impl Election {
@@ -110,6 +116,7 @@ impl Election {
     pub fn renew(&mut self, origin: Origin) {
         self.step_down("it has a new incarnation");
         self.origin = origin;
+        self.accepted = Default::default();
     }
 
     fn enter_term(&mut self, term: Term) {
@@ -219,6 +226,7 @@ impl Election {
         if self.led_term().is_some_and(|own| own < term) {
             self.step_down("another replica has voted in a later term");
         }
+        self.give_up_campaign_before(term);
     }
 
     pub fn step_down(&mut self, why: &str) {
@@ -306,136 +314,6 @@ impl Election {
         log_committed(entry, store, cx);
     }
 
-    /// Returns false if the sender leads an earlier term.
-    fn follow(&mut self, leader: NodeId, term: Term, view: &View) -> bool {
-        if term < self.voted && Rule::Fence.holds() {
-            return false;
-        }
-        self.step_down("another replica leads a later term");
-        self.enter_term(self.voted.max(term));
-        if self.leader.is_none_or(|(known, _)| known != leader) {
-            tracing::debug!("follows {} in term {}", view.ring.name(leader), self.voted.0);
-        }
-        self.leader = Some((leader, view.now));
-        true
-    }
-
-    pub fn on_heartbeat(&mut self, from: NodeId, term: Term, round: u64, cx: &mut Context) {
-        if self.follow(from, term, cx) {
-            cx.send(from, Message::HeartbeatReply { term, round, origin: self.origin });
-        }
-    }
-
-    /// `is_quiet`: the acknowledgement may wait.
-    pub fn on_append(&mut self, from: NodeId, append: Box<Append>, is_quiet: bool, cx: &mut Context) {
-        if !self.follow(from, append.term, cx) {
-            return;
-        }
-        let due = if is_quiet { cx.now + delay::SHORT } else { cx.now };
-        self.acknowledges_at = Some(self.acknowledges_at.map_or(due, |earlier| earlier.min(due)));
-        if self.early.len() == EARLY_MAX {
-            self.early.pop_front();
-        }
-        self.early.push_back((from, append));
-    }
-
-    /// Accepts the appends for which the log has everything that they have seen. Returns true if the log has grown.
-    pub fn accept_appends(&mut self, store: &mut Store, cx: &mut Context) -> bool {
-        if self.early.is_empty() {
-            return false;
-        }
-        let before = (self.base.stream, self.committed(store));
-        for unseen in (0..self.early.len()).rev() {
-            let Some((from, append)) = self.early.pop_front() else { break };
-            if append.term < self.voted && Rule::Fence.holds() {
-                continue;
-            }
-            let matched = self.accept(from, &append, store, cx);
-            let (accepted, leader) = &mut self.accepted;
-            if accepted.term != append.term {
-                *accepted = Appended { term: append.term, ..Appended::default() };
-            }
-            (accepted.number, accepted.origin, *leader) = (accepted.number.max(matched), self.origin, Some(from));
-            // A round without the decisions before it makes the leader send them again. Yet they may only wait here, for an entry
-            // that they have seen and that is on a slow link.
-            let is_complete = accepted.number >= append.previous.0 + append.entries.len() as u64;
-            let is_on_its_way = || {
-                let first = self.early.get(unseen).map_or(&append, |(_, first)| first);
-                lacks_seen(store, first) && cx.peers.behind_backlog(cx.now).next().is_some()
-            };
-            if is_complete || !is_on_its_way() {
-                accepted.round = accepted.round.max(append.round);
-            }
-            if !is_complete && !append.entries.is_empty() {
-                self.early.push_back((from, append));
-            }
-        }
-        before != (self.base.stream, self.committed(store))
-    }
-
-    /// Returns the leader, if its next decision waits here for entries of other streams that it has seen.
-    #[inline]
-    pub fn leader_ahead(&self, store: &Store) -> Option<NodeId> {
-        let (leader, append) = self.early.front()?;
-        lacks_seen(store, append).then_some(*leader)
-    }
-
-    /// Tells the leader what this replica has accepted, if that is news.
-    pub fn acknowledge(&mut self, is_clean: bool, cx: &mut Context) {
-        let has_company = cx.out.messages.iter().any(|(_, envelope)| Some(envelope.to) == self.accepted.1);
-        self.acknowledges_at.take_if(|at| *at <= cx.now || has_company);
-        let ((accepted, Some(leader)), None) = (&mut self.accepted, self.acknowledges_at) else { return };
-        if is_clean {
-            accepted.clean = accepted.number;
-        }
-        if std::mem::replace(&mut self.confirmed, *accepted) != *accepted {
-            cx.send(*leader, Message::Appended(*accepted));
-        }
-    }
-
-    /// Returns the number up to which this replica is known to have the leader's decisions.
-    fn accept(&mut self, leader: NodeId, append: &Append, store: &mut Store, cx: &mut Context) -> u64 {
-        let stream = append.base.stream;
-        if stream != self.base.stream {
-            let logged = store.logged().get(stream);
-            let is_opening = |entry: &Arc<Entry>| entry.number == 1 && has_seen(store, entry, stream);
-            if logged != append.committed || logged == 0 && !append.entries.first().is_some_and(is_opening) {
-                return 0;
-            }
-            self.step_down("another replica leads another stream");
-            self.truncate(0, cx);
-            self.base = append.base.clone();
-        }
-        let committed = self.committed(store);
-        let term_at = |election: &Election, number| election.get_proposed(stream, number).and_then(|own| own.term());
-        let (previous, previous_term) = append.previous;
-        if previous > committed && term_at(self, previous) != Some(previous_term) {
-            return committed;
-        }
-        let mut matched = previous.max(committed);
-        for entry in append.entries.iter().filter(|entry| entry.number > committed) {
-            if term_at(self, entry.number) != entry.term() {
-                let len = usize::try_from(matched - committed).unwrap_or(usize::MAX);
-                if len > self.proposed.len() || !self.fits(entry, len, store) {
-                    break;
-                }
-                self.truncate(len, cx);
-                self.push(entry.clone(), store, cx);
-            }
-            matched = entry.number;
-        }
-        self.commit_to(append.committed.min(matched), store, cx);
-        if self.committed(store) == append.committed && self.base != append.base {
-            self.base = append.base.clone();
-        }
-        if term_at(self, matched) == Some(append.term)
-            && self.are_majority([Voter(leader, append.term.1), Voter(cx.id, self.origin)])
-        {
-            self.commit_to(matched, store, cx);
-        }
-        matched
-    }
-
     /// Returns the last uncommitted decision if this replica has made it. A leader executes a decision before it logs it.
     pub fn last_own_proposal(&self) -> Option<Executed> {
         Executed::of(self.proposed.back()?).filter(|last| last.term.1 == self.origin())
@@ -449,16 +327,6 @@ impl Election {
             && self.voters().len() == 1
             && view.members.group().count() == 1
     }
-}
-
-/// Returns true if the log has the entries of other streams that a decision has seen.
-fn has_seen(store: &Store, decision: &Entry, stream: Origin) -> bool {
-    decision.seen.iter().all(|(origin, number)| origin == stream || store.logged().get(origin) >= number)
-}
-
-/// Returns true if a decision of this append has seen entries that the log lacks.
-fn lacks_seen(store: &Store, append: &Append) -> bool {
-    append.entries.iter().any(|entry| !has_seen(store, entry, append.base.stream))
 }
 
 /// A call that a decision names was executed, also if this replica does not follow that stream yet.

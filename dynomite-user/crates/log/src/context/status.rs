@@ -12,6 +12,9 @@ use crate::model::version::Version;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     pub batches: u64,
+    /// The syncs that a replica has asked for, and the time that it has waited for them.
+    pub syncs: u64,
+    pub sync_micros: u64,
     pub entries_made: u64,
     pub entries_received: u64,
     /// Those of them that a replica had missed, and has asked for.
@@ -47,6 +50,8 @@ pub struct Counts {
 impl Counts {
     pub(crate) fn add(&mut self, other: &Counts) {
         self.batches += other.batches;
+        self.syncs += other.syncs;
+        self.sync_micros += other.sync_micros;
         self.entries_made += other.entries_made;
         self.entries_received += other.entries_received;
         self.entries_fetched += other.entries_fetched;
@@ -160,6 +165,9 @@ pub struct Status {
     /// `None`: the datastore takes no data now.
     pub inflow: Option<Inflow>,
     pub is_full: bool,
+    /// A replica confirms writes that its disk lacks.
+    pub is_relaxed: bool,
+    pub has_slow_disk: bool,
     /// A majority of the replicas disagrees with this node's clock.
     pub has_wrong_clock: bool,
     /// The datastore has keys that are not from the log, and the writer leaves it alone.
@@ -216,6 +224,8 @@ impl Status {
             self.inflow.get_or_insert_default().add(inflow);
         }
         self.is_full |= shard.is_full;
+        self.is_relaxed |= shard.is_relaxed;
+        self.has_slow_disk |= shard.has_slow_disk;
         self.has_wrong_clock |= shard.has_wrong_clock;
         self.has_foreign_keys |= shard.has_foreign_keys;
         self.loss = self.loss.joined(shard.loss);

@@ -48,6 +48,8 @@ pub struct Settings {
     pub adopts_keys: bool,
     /// The log begins in a plain cluster in which only the rack of this node has data.
     pub has_only_copy: bool,
+    /// Votes and commits wait for the disk, unless the datastore is a cache.
+    pub syncs: bool,
     /// Identifies the boot of the host. Records that were not synced may be lost after another boot.
     pub boot: String,
     /// The histories of the log that this process had before a time of plain replication, from `Writer::histories`.
@@ -72,6 +74,7 @@ impl Default for Settings {
             alone_time: Duration::from_secs(2),
             adopts_keys: true,
             has_only_copy: false,
+            syncs: true,
             boot: String::new(),
             parents: Vec::new(),
             version_max: Version::NEWEST,

@@ -25,10 +25,9 @@ pub struct Version(u8);
 impl Version {
     /// Every log begins with this version, and every member must read it.
     pub const OLDEST: Version = Version(9);
-    pub const NEWEST: Version = Version(9);
-    /// Stands for the next release in the tests of an upgrade. It has the same forms.
-    #[cfg(any(test, feature = "testing"))]
-    pub const NEXT: Version = Version(Version::NEWEST.0 + 1);
+    /// From this version on, votes and commits can wait for the disk.
+    pub const SYNCS: Version = Version(10);
+    pub const NEWEST: Version = Version::SYNCS;
 
     pub const fn number(self) -> u8 {
         self.0
@@ -85,6 +84,8 @@ pub struct Negotiation {
     uses: Version,
     /// An earlier process of this node still serves clients, and its release is unknown.
     has_predecessor: bool,
+    /// A client has sent this node a write.
+    has_writes: bool,
     links: SortedMap<NodeId, Link>,
     agreement: Option<Agreement>,
 }
@@ -98,13 +99,19 @@ impl Negotiation {
         self.uses
     }
 
-    /// Returns true until the cluster uses the newest version that this node reads. A lone node changes nothing.
+    /// Returns true until the cluster uses the newest version that this node reads. A lone node changes nothing between its reviews.
     pub fn is_changing(&self) -> bool {
         self.uses < self.reads && !self.links.is_empty()
     }
 
     pub fn set_predecessor(&mut self, has_predecessor: bool) {
         self.has_predecessor = has_predecessor;
+    }
+
+    /// A client writes. Returns true if `advance` must precede that write.
+    #[inline]
+    pub fn note_write(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_writes, true) && self.uses < self.reads
     }
 
     pub fn on_link(&mut self, id: NodeId) {
@@ -157,10 +164,12 @@ impl Negotiation {
         let of_rack =
             |rack: &[NodeId]| rack.iter().filter_map(heard).map(|one| one.rack_ready).max().unwrap_or_default();
         let agreed = ring.racks().filter(|rack| !rack.contains(&own)).map(of_rack).fold(rack_ready, Version::min);
-        // A node that knows no other member may yet meet a cluster that uses the older version.
-        let is_agreed = agreed > self.uses && ring.has(own) && ring.racks().flatten().nth(1).is_some();
+        // A node that knows no other member may yet meet a cluster that uses the older version, until it takes writes itself.
+        let is_lone = ring.racks().flatten().nth(1).is_none();
+        let is_agreed = agreed > self.uses && ring.has(own) && (!is_lone || self.has_writes);
         match &self.agreement {
             _ if !is_agreed => self.agreement = None,
+            _ if is_lone => self.uses = agreed,
             None => self.agreement = Some(Agreement { since: now, absent: SortedMap::default() }),
             Some(agreement) if now.since(agreement.since) >= SETTLING_TIME => {
                 self.uses = agreed;
@@ -206,7 +215,7 @@ mod tests {
         change: impl FnOnce(&mut [(Negotiation, Ring)]),
         event: impl Fn(&mut [(Negotiation, Ring)]),
     ) -> [u8; 4] {
-        let mut nodes = [0, 1, 2, 3].map(|at| (Negotiation::new(Version::NEXT), ring_at(at, &[0, 1, 2, 3])));
+        let mut nodes = [0, 1, 2, 3].map(|at| (Negotiation::new(Version::NEWEST), ring_at(at, &[0, 1, 2, 3])));
         change(&mut nodes);
         for (one, other) in links.iter().flat_map(|(one, other)| [(*one, *other), (*other, *one)]) {
             nodes[one].0.on_link(NodeId(other as u64));
@@ -257,9 +266,17 @@ mod tests {
     }
 
     #[test]
+    fn a_lone_member_raises_its_version_before_its_first_write() {
+        let (mut node, ring) = (Negotiation::new(Version::NEWEST), ring_at(0, &[]));
+        assert_eq!([node.note_write(), node.note_write()], [true, false]);
+        node.advance(NodeId(0), &ring, Moment(0));
+        assert_eq!(node.in_use(), Version::NEWEST);
+    }
+
+    #[test]
     fn a_version_in_use_spreads_and_excludes_a_node_that_cannot_read_it() {
         let change = |nodes: &mut [(Negotiation, Ring)]| {
-            nodes[0].0.adopt(Version::NEXT);
+            nodes[0].0.adopt(Version::NEWEST);
             nodes[3].0 = Negotiation::new(Version::OLDEST);
         };
         assert_eq!(check(&LINKS, change), [10, 10, 10, 9]);
@@ -268,13 +285,13 @@ mod tests {
     #[test]
     fn a_link_counts_if_each_end_reads_the_version_of_the_other_one() {
         let understands = |versions: Option<(u8, u8)>| {
-            let mut node = Negotiation::new(Version::NEWEST);
+            let mut node = Negotiation::new(Version::OLDEST);
             node.on_link(NodeId(1));
             if let Some((reads, uses)) = versions {
                 let (reads, uses) = (Version(reads), Version(uses));
                 node.on_announcement(NodeId(1), Announcement { reads, uses, ..Announcement::default() });
             }
-            assert_eq!(node.in_use(), Version::NEWEST);
+            assert_eq!(node.in_use(), Version::OLDEST);
             node.understands(NodeId(1))
         };
         assert_eq!([(9, 7), (9, 9), (10, 9)].map(Some).map(understands), [true; 3]);
@@ -288,6 +305,6 @@ mod tests {
         let [(_, announcement)] = node.advance(NodeId(0), &ring, Moment(0))[..] else { panic!("no announcement") };
         let mut bytes = Vec::new();
         crate::base::encoding::write_value(&announcement, &mut bytes);
-        assert_eq!(bytes[..4], [9; 4]);
+        assert_eq!(bytes[..2], [10, 9]);
     }
 }

@@ -5,3 +5,4 @@ pub mod rebuild;
 pub mod recovery;
 pub mod retirement;
 pub mod source;
+pub mod start;

@@ -4,4 +4,5 @@ pub mod ancestors;
 pub mod files;
 pub mod older_files;
 pub mod reduction;
+pub mod syncs;
 pub mod truncation;

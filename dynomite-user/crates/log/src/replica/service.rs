@@ -136,6 +136,7 @@ impl Replica {
             is_owner: view.members.is_owner(view.id),
             content: if is_known { self.state.phase.content(self.state.log.floor()) } else { Content::Unknown },
             founders: self.state.identity.founders().to_vec(),
+            synced: Some(self.durable()).filter(|synced| *synced != self.state.log.logged()).cloned(),
             history: History {
                 stream: self.state.stream.origin(),
                 parent: self.state.identity.parent().clone(),
@@ -217,6 +218,8 @@ impl Replica {
             restarts_from_save: self.state.log.archive.restarts_from_save(),
             inflow: self.session.obstacle(view.now).is_none().then(|| self.inflow(view)),
             is_full: self.state.log.is_full(view),
+            is_relaxed: !self.syncs.is_on(),
+            has_slow_disk: view.has_slow_disk,
             has_wrong_clock: view.clocks.is_wrong(),
             has_foreign_keys: self.state.phase.is_foreign(),
             diverged_from: self.rivals.diverged_from(&self.state.phase, view),

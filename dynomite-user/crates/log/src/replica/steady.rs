@@ -26,6 +26,7 @@ impl Replica {
     /// Entries come before decisions, which wait for the entries that they have seen.
     #[inline]
     pub fn accept_arrivals(&mut self, cx: &mut Context) {
+        self.state.election.follow_disk(&mut self.state.log.store, cx);
         self.accept_entries(cx);
         while self.state.election.accept_appends(&mut self.state.log.store, cx) && self.accept_entries(cx) {}
         if let Some(leader) = self.state.election.leader_ahead(&self.state.log) {

@@ -192,6 +192,7 @@ impl Replica {
         cx.see(entry.micros);
         if entry.decision.as_ref().is_some_and(|decision| decision.is_awaited_everywhere) {
             self.streams.awaited.raise(entry.origin, entry.number);
+            self.hurry_sync(&Vector::of(entry.origin, entry.number));
         }
         self.state.election.append_received(entry, &mut self.state.log.store, cx);
     }
@@ -238,9 +239,10 @@ impl Replica {
         has_accepted
     }
 
-    /// Returns true once when the datastore has entries for whose report another datacenter waits.
+    /// Returns true once when the datastore and the disk have entries for whose report another datacenter waits.
     pub fn take_urgent_report(&mut self) -> bool {
-        let is_due = !self.streams.awaited.is_empty() && self.state.applied.includes(&self.streams.awaited);
+        let awaited = &self.streams.awaited;
+        let is_due = !awaited.is_empty() && self.state.applied.includes(awaited) && self.durable().includes(awaited);
         if is_due {
             self.streams.awaited = Vector::default();
         }

@@ -68,6 +68,7 @@ impl Router {
         let id = cx.process + self.calls_sent;
         task.state = State::Sent { to, process: cx.peers.process(to), id, is_home, decided, at: cx.now };
         task.unlinked_at = None;
+        task.is_relayed = cx.peers.next_hop(to, cx.now).is_some_and(|hop| hop != to);
         task.stopwatch.enter(Stage::Leader, cx.lap());
         // A call that waits at another node has no deadline, and would keep all later answers there.
         let has_receipt = call.has_writes && !(is_home && call.wait.is_some());
@@ -135,7 +136,10 @@ impl Router {
 
     /// Repeats a call that may have been lost on its way, or whose answer may have.
     pub(super) fn send_again(&mut self, number: u64, to: NodeId, cx: &mut Context) {
-        let Some(Task { last_sent: Some((message, hop, at)), call, .. }) = self.tasks.get_mut(&number) else { return };
+        let Some(Task { last_sent: Some((message, hop, at)), call, is_relayed, .. }) = self.tasks.get_mut(&number)
+        else {
+            return;
+        };
         let next = cx.peers.next_hop(to, cx.now);
         if cx.peers.is_delayed(to, cx.now) {
             *at = cx.now;
@@ -145,6 +149,7 @@ impl Router {
                 receipt.is_repetition = true;
             }
             (*hop, *at) = (next, cx.now);
+            *is_relayed |= next != Some(to);
             cx.send(to, message.clone().with_sharers());
         }
     }
@@ -262,11 +267,16 @@ impl Router {
         }
     }
 
-    /// A process has ended without executing the calls that it has not answered. It cannot know that of its predecessor.
+    /// A process has ended without executing the calls that it has not answered. It cannot know that of its predecessor,
+    /// nor of its successor, which a call may have reached through a relay while the goodbye was on its way.
     fn on_goodbye(&mut self, node: NodeId, replica: Option<&Replica>, cx: &mut Context) {
         for number in self.sent_to(node) {
-            match self.tasks[&number].state {
-                State::Sent { process, .. } if process == cx.peers.process(node) => self.repeat(number, cx),
+            match self.tasks[&number] {
+                Task { state: State::Sent { process, .. }, is_relayed: false, .. }
+                    if process == cx.peers.process(node) =>
+                {
+                    self.repeat(number, cx);
+                }
                 _ => {
                     Branch::GoodbyeOfSuccessor.record_if(|| true);
                     self.on_lost(number, replica, cx);

@@ -64,6 +64,8 @@ pub struct Task {
     pub last_sent: Option<(Message, Option<NodeId>, Moment)>,
     /// In that state: since when the call waits for a new link.
     pub unlinked_at: Option<Moment>,
+    /// The present attempt has gone through a relay.
+    pub is_relayed: bool,
     pub offer: Option<Box<Offer>>,
     pub blocking: Option<Box<Blocking>>,
     /// Until its first attempt: the keys from which it pops, and for which clients wait.

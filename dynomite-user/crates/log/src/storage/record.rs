@@ -5,17 +5,16 @@
 //! The records of one step share a frame, so a write that a crash or a full disk cuts leaves all of them or none.
 
 mod reader;
+mod recovered;
 
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dynomite_ring::TokenSet;
 use serde::{Deserialize, Serialize};
 
 use crate::base::chain::Chain;
 use crate::base::encoding::{LENGTH_BYTES, if_same, set_length, split_framed, write_sharing};
-use crate::merge::reduced::{self, Reduced};
+use crate::merge::reduced;
 use crate::model::entry::{Base, Entry, Term};
 use crate::model::loss::Loss;
 use crate::model::marker::Lineage;
@@ -24,9 +23,11 @@ use crate::model::trouble::Trouble;
 use crate::model::version::Version;
 use crate::storage::ancestors::Ancestor;
 use crate::storage::file_start::FileStart;
-use crate::storage::stale::{self, StaleKeys};
+use crate::storage::stale;
 pub use reader::FilePiece;
 pub(crate) use reader::Reader;
+pub(crate) use recovered::RecordedKey;
+pub use recovered::{NewerFormat, Recovered};
 
 /// The number of the format follows.
 const HEADER_START: &str = "dynomite log ";
@@ -82,7 +83,19 @@ pub(crate) enum Record {
     Skip(Box<Skip>),
     /// The logs whose files precede those of `Files`.
     Ancestors(Vec<Ancestor>),
+
+    // Format 6.
+    /// The replica syncs before each vote and confirmation. This record ends the start of a file, and is repeated when its flag
+    /// changes. The flag: the datastore may have writes that a power failure has taken from the files.
+    Durable {
+        may_lag_datastore: bool,
+    },
+    /// A sync begins behind this frame, and the previous one has ended.
+    Sync,
 }
+
+/// So many `Record::Sync` behind a frame prove that the disk had it: the last one shows that the sync of the first one has ended.
+pub(crate) const MARKS_AS_PROOF: usize = 2;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct State {
@@ -212,246 +225,5 @@ impl Frame {
             body = next;
         }
         Some((records, after))
-    }
-}
-
-/// A dirty key as the files have it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RecordedKey {
-    pub trouble: Trouble,
-    pub extended_to: u64,
-    pub is_refused: bool,
-}
-
-/// The content of the files of a shard.
-#[derive(Clone, Debug, Default)]
-pub struct Recovered {
-    tokens: TokenSet,
-    /// The newest version among the files.
-    pub(crate) version: Version,
-    pub(crate) state: Option<State>,
-    pub(crate) entries: Vec<Arc<Entry>>,
-    pub(crate) proposed: VecDeque<Arc<Entry>>,
-    pub(crate) dirty: BTreeMap<Bytes, RecordedKey>,
-    pub(crate) stale: StaleKeys,
-    pub(crate) reduced: Reduced,
-    pub(crate) skip: Skip,
-    pub(crate) parent: Vector,
-    pub(crate) files: Vec<FileStart>,
-    pub(crate) ancestors: Vec<Ancestor>,
-    pub(crate) loss: Loss,
-    pub(crate) accepted_micros: u64,
-    pub(crate) applied: Vector,
-    pub(crate) delivered: BTreeMap<NodeId, Option<Vector>>,
-    pub(crate) is_closed: bool,
-    pub(crate) is_copy: bool,
-    /// The last file ends in zeros, which may have replaced records that the replica has acknowledged.
-    pub(crate) has_zeroed_tail: bool,
-    /// A record before the end is unreadable, so the records behind it are lost.
-    pub(crate) is_damaged: bool,
-    /// The last entries among those records.
-    pub(crate) unread: Vector,
-}
-
-/// A file was written by a newer release.
-#[derive(Debug, PartialEq, Eq)]
-pub struct NewerFormat;
-
-impl Recovered {
-    /// Reads the next file. Returns the entries of all files so far.
-    pub fn read(&mut self, file: &[u8]) -> Result<Vector, NewerFormat> {
-        let (version, mut rest) = split_header(file)?.unwrap_or((Version::OLDEST, file));
-        self.version = self.version.max(version);
-        let earlier = self.entries.len();
-        // The start of a file has one `State` and one `Applied`, so a third such record shows that it is complete.
-        let mut state_records = 0;
-        let has_header = rest.len() < file.len();
-        while has_header && let Some((records, after)) = Frame::decode(rest) {
-            for record in records {
-                state_records += usize::from(matches!(record, Record::State(_) | Record::Applied(_)));
-                self.add(record);
-            }
-            rest = after;
-        }
-        // A process that dies within a write leaves an incomplete frame. It has sent nothing that depends on it.
-        let is_cut = Frame::is_incomplete(rest);
-        // After a power failure a file can have its new length, and zeros in place of the bytes that were not synced.
-        let written = &rest[..rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)];
-        let has_start = state_records > 2 || state_records == 2 && written.is_empty();
-        self.has_zeroed_tail = !is_cut && has_start && Frame::is_incomplete(written);
-        let is_intact = has_header && (is_cut || self.has_zeroed_tail);
-        if !is_intact || Frame::ends(rest) || Frame::ends(written) {
-            self.is_damaged = true;
-            self.note_unread(rest);
-        }
-        let bytes = self.entries[earlier..].iter().map(|entry| entry.bytes()).sum::<usize>().max(file.len());
-        self.files
-            .last_mut()
-            .into_iter()
-            .for_each(|last| (last.bytes, last.disk_bytes) = (bytes as u64, file.len() as u64));
-        let mut logged = Vector::default();
-        self.entries.iter().for_each(|entry| logged.raise(entry.origin, entry.number));
-        Ok(logged)
-    }
-
-    /// Finds the entries behind a damaged frame. They cannot be used, but show what may be lost.
-    fn note_unread(&mut self, mut rest: &[u8]) {
-        let mut behind = Recovered { proposed: self.proposed.clone(), ..Recovered::default() };
-        while let Some((records, after)) = Frame::decode(rest).or_else(|| Frame::decode(Frame::behind_damage(rest)?)) {
-            records.into_iter().for_each(|record| behind.add(record));
-            rest = after;
-        }
-        behind.entries.iter().for_each(|entry| self.unread.raise(entry.origin, entry.number));
-    }
-
-    /// Returns the tokens of the shard. They are empty if no file has a readable start.
-    pub fn tokens(&self) -> &TokenSet {
-        &self.tokens
-    }
-
-    pub fn is_damaged(&self) -> bool {
-        self.is_damaged
-    }
-
-    /// The files were restored from a copy, so the replica may have voted and logged more than they say.
-    pub fn mark_as_copy(&mut self) {
-        self.is_copy = true;
-    }
-
-    fn add(&mut self, record: Record) {
-        self.is_closed = record == Record::Closed;
-        match record {
-            Record::Begin => {
-                (self.proposed, self.dirty, self.files, self.stale, self.reduced, self.skip) = Default::default();
-                self.ancestors.clear();
-            }
-            Record::State(state) => (self.tokens, self.state) = (TokenSet::new(state.ranges.clone()), Some(*state)),
-            Record::Entry(entry) => self.entries.push(entry),
-            Record::Proposed(entry) => self.proposed.push_back(entry),
-            Record::Committed => self.entries.extend(self.proposed.pop_front()),
-            Record::Truncated(len) => self.proposed.truncate(len as usize),
-            Record::Dirty(key, Some(trouble)) => {
-                self.dirty.insert(key, RecordedKey { trouble, extended_to: 0, is_refused: false });
-            }
-            Record::Refused(key) => _ = self.dirty.entry(key).and_modify(|key| key.is_refused = true),
-            Record::Extended(key, deadline) => {
-                self.dirty.entry(key).and_modify(|key| key.extended_to = deadline);
-            }
-            Record::Dirty(key, None) => _ = (self.dirty.remove(&key), self.stale.remove(&key)),
-            Record::Reduced(saved) => self.reduced.load(saved),
-            Record::Stale(saved) => self.stale.load(saved),
-            Record::Skip(skip) => self.skip = *skip,
-            Record::Applied(applied) => self.applied = applied,
-            Record::Delivered(id, applied) => _ = self.delivered.insert(id, applied),
-            Record::Parent(parent) => self.parent = parent,
-            Record::Files(files) => self.files = files,
-            Record::Ancestors(ancestors) => self.ancestors = ancestors,
-            Record::Loss(loss, accepted) => (self.loss, self.accepted_micros) = (loss, accepted),
-            Record::Closed => {}
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const HEADER: &[u8] = b"dynomite log 5\n";
-
-    fn file() -> Vec<u8> {
-        let mut file = HEADER.to_vec();
-        let entry = Entry {
-            origin: Origin(7),
-            number: 1,
-            micros: 9,
-            shard: 1,
-            seen: Vector::default(),
-            decision: None,
-            effects: "e".into(),
-        };
-        for record in [Record::Begin, Record::Entry(entry.into()), Record::Dirty("k".into(), Some(Trouble::Lacks))] {
-            record.encode(&mut file);
-        }
-        file
-    }
-
-    #[test]
-    fn a_cut_file_keeps_its_complete_records_and_is_not_damaged() {
-        let file = file();
-        for len in HEADER.len()..file.len() {
-            let mut recovered = Recovered::default();
-            recovered.read(&file[..len]).unwrap();
-            assert!(!recovered.is_damaged && recovered.dirty.is_empty(), "{len}");
-        }
-        let mut recovered = Recovered::default();
-        assert_eq!(recovered.read(&file), Ok(Vector::of(Origin(7), 1)));
-        assert_eq!((recovered.dirty.len(), recovered.is_damaged), (1, false));
-    }
-
-    #[test]
-    fn zeros_are_damage_only_within_the_start_or_before_a_record() {
-        let (mut start, mut frame) = (HEADER.to_vec(), Vec::new());
-        let applied = Record::Applied(Vector::default());
-        for record in [Record::Begin, Record::State(Box::default()), applied.clone()] {
-            record.encode(&mut start);
-        }
-        let mut used = start.clone();
-        applied.encode(&mut used);
-        Record::Dirty("k".into(), Some(Trouble::Lacks)).encode(&mut frame);
-        let read = |parts: &[&[u8]]| {
-            let mut recovered = Recovered::default();
-            recovered.read(&parts.concat()).unwrap();
-            recovered
-        };
-        for len in 0..=frame.len() {
-            let recovered = read(&[&used, &frame[..len], &[0; 64]]);
-            assert!(recovered.has_zeroed_tail && !recovered.is_damaged, "{len}");
-            assert_eq!(recovered.dirty.len(), usize::from(len == frame.len()));
-        }
-        assert!(!read(&[&start, &[0; 64]]).is_damaged);
-        assert!(read(&[&start, &frame[..6], &[0; 64]]).is_damaged);
-        assert!(read(&[&used, &[0; 64], &frame, &[0; 64]]).is_damaged);
-    }
-
-    #[test]
-    fn a_cut_frame_leaves_none_of_its_records() {
-        let mut frame = Frame::default();
-        ["a", "b"].into_iter().for_each(|key| frame.push(&Record::Dirty(key.into(), Some(Trouble::Tainted))));
-        let file = [HEADER, &frame.finish().unwrap().into_vec()].concat();
-        for len in HEADER.len()..=file.len() {
-            let mut recovered = Recovered::default();
-            recovered.read(&file[..len]).unwrap();
-            assert_eq!((recovered.dirty.len(), recovered.is_damaged), (if len < file.len() { 0 } else { 2 }, false));
-        }
-    }
-
-    #[test]
-    fn a_damaged_length_before_the_last_frame_is_no_cut() {
-        let (mut file, mut recovered) = (file(), Recovered::default());
-        file[HEADER.len() + 2] = 1;
-        recovered.read(&file).unwrap();
-        assert!(recovered.is_damaged);
-    }
-
-    #[test]
-    fn a_file_of_each_format_is_read() {
-        for format in 2..=5 {
-            let (mut recovered, header) = (Recovered::default(), format!("{HEADER_START}{format}\n"));
-            recovered
-                .read(&[header.as_bytes(), b"\x05\x00\x00\x00\x06\x01\x6b\x01\x01\x32\xe6\xfc\xb1"].concat())
-                .unwrap();
-            assert_eq!((recovered.dirty[&b"k"[..]].trouble, recovered.is_damaged), (Trouble::Lacks, false));
-            assert_eq!(recovered.version, Version::OLDEST);
-        }
-    }
-
-    #[test]
-    fn a_changed_record_is_damage_and_a_newer_format_is_refused() {
-        let (mut file, mut recovered) = (file(), Recovered::default());
-        file[HEADER.len() + 15] ^= 1;
-        recovered.read(&file).unwrap();
-        assert!(recovered.is_damaged && recovered.entries.is_empty());
-        assert_eq!(Recovered::default().read(b"dynomite log 6\nrecords"), Err(NewerFormat));
-        assert_eq!(header(Version::NEWEST), HEADER);
     }
 }

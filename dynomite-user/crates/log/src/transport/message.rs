@@ -1,6 +1,6 @@
 //! The messages between the writers of two nodes. A message may be lost or come late, and each one is complete in itself.
-//! Owns: their encoding: a length of four bytes, then the message in the format of `postcard`.
 
+mod envelope;
 mod quote;
 mod report;
 mod shard_merge;
@@ -11,18 +11,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use crate::base::chain::Chain;
-use crate::base::encoding::{
-    LENGTH_BYTES, if_same, read_arc, read_arcs, set_length, split_framed, write_sharing, write_value,
-};
+use crate::base::encoding::{if_same, read_arc, read_arcs};
 use crate::merge::reduced::Written;
 use crate::model::call::{Call, Outcome};
 use crate::model::entry::{Base, Entry, Term};
 use crate::model::fault::Fault;
 use crate::model::key_counts::{Class, KeyCounts};
-use crate::model::position::{NodeId, Origin, Vector};
+use crate::model::position::{Origin, Vector};
 use crate::model::trouble::Trouble;
-use crate::model::version::Announcement;
+pub use envelope::{Envelope, InvalidMessage};
 pub(crate) use quote::{Quote, QuotingAppend};
 pub(crate) use report::{Content, FileState, Fitness, History, ReplicaReport, Report};
 pub(crate) use shard_merge::MergeNotice;
@@ -30,24 +27,6 @@ pub use shard_merge::MergeStep;
 
 /// The id of a call whose sender waits for no answer.
 pub(crate) const UNANSWERED: u64 = 0;
-
-/// A message with the sender's hybrid logical clock.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Envelope {
-    pub(crate) from: NodeId,
-    /// The receiver passes the message on if it is not that node.
-    pub(crate) to: NodeId,
-    /// The id of the tokens for which the message counts.
-    pub(crate) shard: u64,
-    pub(crate) micros: u64,
-    pub(crate) message: Message,
-    /// It follows the message on the link. A relay does not pass it on.
-    #[serde(skip)]
-    pub(crate) announcement: Option<Announcement>,
-    /// It overtakes the backlog of its first link, whatever its message is.
-    #[serde(skip)]
-    pub(crate) is_urgent: bool,
-}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Message {
@@ -212,6 +191,14 @@ pub(crate) enum Message {
         id: u64,
         step: OfferStep,
     },
+
+    // Version 10.
+    /// `Appended` from a follower that has logged so many further decisions, which its disk lacks.
+    Syncing(Appended, u64),
+    /// Any kind of append, and its `Append::synced`.
+    SyncingAppend(Box<QuotingAppend>, u64),
+    /// `FullReport`, `Report::is_unwatched` and `ReplicaReport::synced`.
+    SyncingReport(Box<Report>, Option<Box<History>>, Option<Fault>, bool, Vector),
 }
 
 impl Message {
@@ -220,15 +207,20 @@ impl Message {
         use Message::{Appended, HandOver, Heartbeat, HeartbeatReply, Patience, RequestVote, Shard, Vote, VoteAfter};
         matches!(self, RequestVote { .. } | Vote { .. } | VoteAfter { .. } | HandOver { .. })
             || matches!(self, Heartbeat { .. } | HeartbeatReply { .. } | Appended(_) | Shard(_) | Patience(_))
+            || matches!(self, Message::Syncing(..))
     }
 
     /// Returns the form in which a report is sent.
     pub fn report(mut report: Report) -> Message {
         let history = report.replica.as_mut().map(|one| Box::new(std::mem::take(&mut one.history)));
         let fault = report.fault.take();
-        match std::mem::take(&mut report.is_unwatched) {
-            true => Message::UnwatchedReport(Box::new(report), history, fault),
-            false => Message::FullReport(Box::new(report), history, fault),
+        let synced = report.replica.as_mut().and_then(|one| one.synced.take());
+        match (std::mem::take(&mut report.is_unwatched), synced) {
+            (is_unwatched, Some(synced)) => {
+                Message::SyncingReport(Box::new(report), history, fault, is_unwatched, synced)
+            }
+            (true, None) => Message::UnwatchedReport(Box::new(report), history, fault),
+            (false, None) => Message::FullReport(Box::new(report), history, fault),
         }
     }
 
@@ -258,6 +250,7 @@ impl Message {
         match self {
             Message::Entries { entries, .. } => among(entries),
             Message::Append(append) | Message::QuietAppend(append) => among(&append.entries),
+            Message::SyncingAppend(short, _) => among(&short.append.entries),
             Message::Call { call, .. } => if_same(&call.frames, bytes),
             Message::Answer { outcome: Ok(replies), .. } => if_same(&replies.frames, bytes),
             Message::Images { images, .. } => images.iter().find_map(|image| if_same(image.dump.as_ref()?, bytes)),
@@ -268,7 +261,7 @@ impl Message {
         }
     }
 
-    /// Returns reports as `Report`, images as `Images`, calls as `Call`, and other messages as they are.
+    /// Returns the message with the fields that travel beside it: each report as `Report`, for example.
     pub fn received(self) -> Message {
         match self {
             Message::SharedCall { id, mut call, route, receipt, sharers } => {
@@ -276,6 +269,15 @@ impl Message {
                 own.sharers = sharers;
                 own.requests = own.clients() as u32;
                 Message::Call { id, call, route, receipt }
+            }
+            Message::SyncingAppend(mut short, synced) => {
+                short.append.synced = Some(synced);
+                Message::QuotingAppend(short)
+            }
+            Message::SyncingReport(mut report, history, fault, is_unwatched, synced) => {
+                report.is_unwatched = is_unwatched;
+                report.replica.iter_mut().zip([synced]).for_each(|(replica, synced)| replica.synced = Some(synced));
+                Message::FullReport(report, history, fault).received()
             }
             Message::UnwatchedReport(mut report, history, fault) => {
                 report.is_unwatched = true;
@@ -332,13 +334,16 @@ pub(crate) struct Append {
     pub previous: (u64, Term),
     #[serde(deserialize_with = "read_arcs")]
     pub entries: SmallVec<Arc<Entry>, 2>,
+    /// The last decision that the leader's disk has. `None`: it has all, or the leader does not sync.
+    #[serde(skip)]
+    pub synced: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Appended {
     pub term: Term,
     pub round: u64,
-    /// The last decision that the sender has logged.
+    /// The last decision that the sender has logged, and has synced if it syncs.
     pub number: u64,
     pub origin: Origin,
     /// The last one that it has logged while it needed no other replica to correct a void write.
@@ -433,59 +438,4 @@ pub(crate) struct Page {
     pub applied: Vector,
     /// The stream of the decisions of the sender's datacenter.
     pub stream: Origin,
-}
-
-/// The bytes of a link are no message.
-#[derive(Debug, PartialEq, Eq)]
-pub struct InvalidMessage;
-
-impl Envelope {
-    /// Returns a message that concerns only its link.
-    pub(crate) fn of_link(message: Message) -> Envelope {
-        Envelope { from: NodeId(0), to: NodeId(0), shard: 0, micros: 0, message, announcement: None, is_urgent: false }
-    }
-
-    /// Returns true if the message only confirms what the sender has logged.
-    pub fn is_acknowledgement(&self) -> bool {
-        matches!(self.message, Message::Appended(_))
-    }
-
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        let mut chain = Chain::from(std::mem::take(out));
-        self.write(&mut chain);
-        *out = chain.into_vec();
-    }
-
-    pub(crate) fn write(&self, out: &mut Chain) {
-        let start = out.tail().len();
-        out.tail().extend_from_slice(&[0; LENGTH_BYTES]);
-        let before = out.len();
-        write_sharing(self, &|bytes| self.message.buffer_of(bytes), out);
-        if let Some(announcement) = &self.announcement {
-            write_value(announcement, out.tail());
-        }
-        let body = out.len() - before;
-        set_length(&mut out.tail()[start..], body);
-    }
-
-    /// Appends a `Message::Piece` up to its content, of which the caller adds so many bytes.
-    pub(crate) fn write_piece_head(bytes: usize, out: &mut Vec<u8>) {
-        let start = out.len();
-        Envelope::of_link(Message::Piece(Bytes::new())).encode(out);
-        // The last byte is the length of the empty content.
-        out.pop();
-        write_value(&bytes, out);
-        let body = out.len() - start - LENGTH_BYTES + bytes;
-        set_length(&mut out[start..], body);
-    }
-
-    /// Returns the first message and its length. `None`: it is incomplete.
-    pub fn decode(bytes: &[u8]) -> Result<Option<(Envelope, usize)>, InvalidMessage> {
-        let Some((body, _)) = split_framed(bytes) else { return Ok(None) };
-        let (mut envelope, rest): (Envelope, _) = postcard::take_from_bytes(body).map_err(|_| InvalidMessage)?;
-        if !rest.is_empty() {
-            envelope.announcement = Some(postcard::from_bytes(rest).map_err(|_| InvalidMessage)?);
-        }
-        Ok(Some((envelope, LENGTH_BYTES + body.len())))
-    }
 }

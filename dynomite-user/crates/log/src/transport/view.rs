@@ -49,6 +49,8 @@ pub struct View {
     pub facts: NodeFacts,
     /// The datastore would refuse most writes that this replica executes as the leader.
     pub is_out_of_memory: bool,
+    /// A sync of the log takes so long that another replica should lead.
+    pub has_slow_disk: bool,
     /// This node's fault, as in its last report.
     pub fault: Option<Fault>,
     /// The links are about to be closed, so new calls of this node wait.
@@ -230,7 +232,7 @@ impl View {
     /// Returns 0 for the shard's preferred leader, and at least `LAST_RESORT` for a replica that leads only if no other one can.
     pub fn lead_rank(&self) -> u8 {
         match self.members.lead_rank(self.id, self.position).filter(|_| !self.facts.avoids_lead) {
-            Some(_) if self.is_out_of_memory => LAST_RESORT,
+            Some(_) if self.is_out_of_memory || self.has_slow_disk => LAST_RESORT,
             rank => rank.unwrap_or(u8::MAX),
         }
     }

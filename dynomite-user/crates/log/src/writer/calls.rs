@@ -96,6 +96,9 @@ impl Writer {
                 self.begin_census(caller, *census, wait);
             }
             Submission::Call(caller, call, tokens) => {
+                if call.has_writes && self.versions.note_write() {
+                    self.negotiate();
+                }
                 self.on_value(call.frames.len());
                 self.route(caller, call, &tokens);
             }

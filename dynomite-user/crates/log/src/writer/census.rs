@@ -1,4 +1,4 @@
-//! Finds out which replicas of a shard have logged certain entries, for WAIT.
+//! Finds out which replicas of a shard have logged certain entries, for WAIT. A replica that syncs counts when its disk has them.
 //!
 //! Reports say that only ten times a second, and only to other replicas. So a node asks, and each replica answers as soon as it has
 //! the entries. The node repeats its question while a client waits.
@@ -22,7 +22,7 @@ pub struct Confirmations {
 }
 
 fn has_reported(id: NodeId, entries: &Vector, view: &View) -> bool {
-    view.peers.report(id, view.now).is_some_and(|report| report.logged.includes(entries))
+    view.peers.report(id, view.now).is_some_and(|report| report.durable().includes(entries))
 }
 
 pub fn ask(entries: &Vector, cx: &mut Context) {

@@ -124,7 +124,8 @@ impl Writer {
 
     #[inline]
     pub(super) fn ask_for_positions(&mut self) {
-        let is_needed = self.datastore.is_connected && self.replicas().any(|(replica, _)| replica.session().is_down());
+        let is_needed = self.datastore.is_connected
+            && self.replicas().any(|(replica, cx)| replica.session().is_down() && !replica.awaits_lost_tail(cx));
         if is_needed && !self.datastore.reads_markers() {
             self.read_positions();
         }

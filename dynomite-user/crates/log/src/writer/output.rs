@@ -35,7 +35,10 @@ pub struct Output {
 pub enum FileChange {
     /// Bytes for the end of the current file.
     Append(Chain),
+    /// After a power failure the new file must be missing, unless the disk has its start and all earlier files.
     Begin(Segment),
+    /// Sync the shard's files without waiting for that, and then pass this ticket to `Writer::on_synced`.
+    SyncAside(u64),
     /// The files of all shards must be on the disk before the next change.
     Sync,
     DeleteAll,

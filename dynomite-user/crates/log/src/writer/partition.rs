@@ -73,7 +73,7 @@ impl Writer {
     pub(super) fn drop_replicas(&mut self) {
         self.set_all(|view| view.is_open = false);
         self.each(|shard| {
-            (shard.cx.out.records, shard.cx.out.segment) = Default::default();
+            (shard.cx.out.records, shard.cx.out.segment, shard.cx.out.sync) = Default::default();
             shard.drop_replica();
         });
         self.out.files.clear();
@@ -114,6 +114,8 @@ impl Writer {
                 shard.open(Recovered::default());
             }
         });
+        // The first file of a new replica must precede its next records.
+        self.ids(|shard| shard.cx.out.segment.is_some()).into_iter().for_each(|id| self.collect(id));
         let owned = self.replicas().filter(|(_, cx)| cx.members.is_owner(cx.id));
         let owned = TokenSet::new(owned.flat_map(|(_, cx)| cx.tokens.ranges().iter().copied()));
         self.partition.has_own_tokens = owned.includes(&ring.own);

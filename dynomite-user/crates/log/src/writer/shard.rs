@@ -170,12 +170,16 @@ impl Shard {
             (self.reports_at, self.wakes_at) = (self.cx.now, self.cx.now);
         }
         self.counts_until = self.cx.now + USED_FOR;
+        if let Some(replica) = self.replica.as_mut().filter(|replica| !replica.durable().includes(entries)) {
+            replica.hurry_sync(entries);
+            self.wakes_at = self.cx.now;
+        }
         census::ask(entries, &mut self.cx);
     }
 
     /// Returns how many replicas are known to have logged these entries.
     pub fn count_logged(&self, entries: &Vector) -> usize {
-        self.confirmations.count(entries, self.replica.as_ref().map(|replica| replica.store().logged()), &self.cx)
+        self.confirmations.count(entries, self.replica.as_ref().map(Replica::durable), &self.cx)
     }
 
     fn is_used(&self) -> bool {
@@ -255,6 +259,7 @@ impl Shard {
             Message::Report(report) => self.on_report(from, *report, was_reachable),
             Message::WantLogged(entries) => {
                 self.watched_until = cx.now + WATCHED_FOR;
+                self.replica.iter_mut().for_each(|replica| replica.hurry_sync(&entries));
                 self.confirmations.on_question(from, entries, cx.now);
             }
             Message::Logged(entries) => self.confirmations.on_answer(from, entries, cx.now),

@@ -23,7 +23,8 @@ const UNFIT_DELAY: Duration = Duration::from_millis(400);
 pub(super) struct Campaign {
     term: Term,
     is_pre_vote: bool,
-    /// Each voter with the entries that the candidate must have before its vote counts.
+    is_transfer: bool,
+    /// Each voter with the entries that the candidate must have before its vote counts. It is empty until the requests leave.
     votes: BTreeMap<NodeId, (Origin, Vector)>,
 }
 
@@ -45,9 +46,23 @@ impl Election {
         let rank =
             if cx.lead_rank() >= LAST_RESORT { cx.members.group().count() + position } else { cx.lead_rank().into() };
         let due = *self.campaigns_at.get_or_insert(cx.now + TURN * rank as u32);
-        if due + if is_fit { Duration::ZERO } else { UNFIT_DELAY } <= cx.now {
+        if due + if is_fit { Duration::ZERO } else { UNFIT_DELAY } <= cx.now && self.is_vote_synced() {
             self.campaigns_at = Some(cx.now + RETRY + TURN.mul_f32(2.0 * cx.random.f32()));
-            self.campaign(true, false, store, cx);
+            match &mut self.role {
+                // A new term would void the votes that slow disks are still syncing, again and again.
+                Role::Candidate(Campaign { is_pre_vote: false, is_transfer, .. }) => {
+                    *is_transfer = false;
+                    self.ask_for_votes(store, cx);
+                }
+                _ => self.campaign(true, false, store, cx),
+            }
+        }
+    }
+
+    /// Another replica has voted in this term, and so refuses each earlier one.
+    pub(super) fn give_up_campaign_before(&mut self, term: Term) {
+        if matches!(&self.role, Role::Candidate(own) if !own.is_pre_vote && own.term < term) {
+            self.role = Role::Follower;
         }
     }
 
@@ -72,8 +87,16 @@ impl Election {
             self.enter_term(term);
         }
         tracing::debug!("is a candidate for term {} (pre-vote: {is_pre_vote})", term.0);
-        self.role = Role::Candidate(Campaign { term, is_pre_vote, votes: BTreeMap::new() });
-        let own = cx.id;
+        self.role = Role::Candidate(Campaign { term, is_pre_vote, is_transfer, votes: BTreeMap::new() });
+        // A candidate that forgot its own vote could lead the same term twice.
+        if is_pre_vote || self.is_vote_synced() {
+            self.ask_for_votes(store, cx);
+        }
+    }
+
+    fn ask_for_votes(&mut self, store: &mut Store, cx: &mut Context) {
+        let Role::Candidate(Campaign { term, is_pre_vote, is_transfer, .. }) = self.role else { return };
+        let (own, position) = (cx.id, self.position(store));
         for id in cx.members.group().filter(|id| *id != own).collect::<Vec<_>>() {
             cx.send(id, Message::RequestVote { term, position, is_pre_vote, is_transfer });
         }
@@ -87,17 +110,41 @@ impl Election {
         if term < self.voted || is_behind || has_other_leader {
             return;
         }
-        if !is_pre_vote {
+        if is_pre_vote {
+            return cx.send(from, Message::Vote { term, is_pre_vote, origin: self.origin });
+        }
+        if term > self.voted {
             self.step_down("another replica stands for election");
             self.enter_term(term);
             (self.leader, self.campaigns_at) = (None, Some(cx.now + RETRY));
         }
-        let names_entries = !is_pre_vote && !self.awaited.is_empty() && Rule::Awaited.holds();
-        let vote = match names_entries {
-            true => Message::VoteAfter { term, origin: self.origin, entries: self.awaited.clone() },
-            false => Message::Vote { term, is_pre_vote, origin: self.origin },
+        if self.is_vote_synced() {
+            self.send_vote(from, cx);
+        } else {
+            self.owed_vote = Some((from, term));
+        }
+    }
+
+    fn send_vote(&self, to: NodeId, cx: &mut Context) {
+        let (term, origin) = (self.voted, self.origin);
+        let vote = match !self.awaited.is_empty() && Rule::Awaited.holds() {
+            true => Message::VoteAfter { term, origin, entries: self.awaited.clone() },
+            false => Message::Vote { term, is_pre_vote: false, origin },
         };
-        cx.send(from, vote);
+        cx.send(to, vote);
+    }
+
+    /// The disk has this replica's last vote, for another candidate or for itself.
+    #[cold]
+    pub(super) fn send_synced_votes(&mut self, store: &mut Store, cx: &mut Context) {
+        if let Some((candidate, _)) = self.owed_vote.take().filter(|(_, term)| *term == self.voted) {
+            self.campaigns_at = Some(cx.now + RETRY);
+            self.send_vote(candidate, cx);
+        }
+        if matches!(&self.role, Role::Candidate(own) if own.votes.is_empty()) {
+            self.campaigns_at = Some(cx.now + RETRY);
+            self.ask_for_votes(store, cx);
+        }
     }
 
     /// `ballot` is the term, and true for a pre-vote. The vote counts when the log has `entries`.

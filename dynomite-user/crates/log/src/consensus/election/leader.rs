@@ -56,16 +56,28 @@ enum Pending {
     Proposal,
 }
 
+/// Why the leader sends appends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Occasion {
+    News,
+    Heartbeat,
+    Commit,
+}
+
 #[derive(Clone, Default)]
 pub(super) struct Follower {
     pub(super) origin: Origin,
     /// The last round that it has acknowledged in an append, and the last one in a `Heartbeat`.
     pub(super) round: u64,
     heartbeat: u64,
+    /// The last decision that it has logged, and the last one that its disk has. A power failure lowers only the first.
     pub(super) number: u64,
+    synced: u64,
     clean: u64,
     /// The last decision, commit and round that were sent.
     sent: (u64, u64, u64),
+    /// The last decision of which it was told that the leader's disk has it.
+    sent_synced: u64,
     /// The last decision that was sent before the previous heartbeat.
     pub(super) due: u64,
     /// A decision and a later round. A link keeps its order, so the decision is lost if only the round is acknowledged.
@@ -95,13 +107,18 @@ impl Follower {
 }
 
 impl Leadership {
+    /// The next `advance` counts the replicas again.
+    pub(super) fn recount(&mut self) {
+        self.pending = self.pending.max(Pending::Follower);
+    }
+
     /// A follower has answered as this incarnation.
     fn follower_as(&mut self, id: NodeId, origin: Origin) -> &mut Follower {
         let follower = self.followers.get_or_default(id);
         self.pending = self.pending.max(Pending::Follower);
         if follower.origin != origin {
             self.has_final_voters = false;
-            *follower = Follower { origin, round: 0, heartbeat: 0, number: 0, clean: 0, ..*follower };
+            *follower = Follower { origin, round: 0, heartbeat: 0, number: 0, synced: 0, clean: 0, ..*follower };
         }
         follower
     }
@@ -257,7 +274,7 @@ impl Election {
     pub fn delivers_reply(&self, (node, call): (NodeId, u64), reached: &Vector, store: &Store, view: &View) -> bool {
         let (Role::Leader(own), number) = (&self.role, reached.get(self.base.stream)) else { return false };
         let is_in_step = |one: &Follower| {
-            one.number + 1 >= number
+            one.number.saturating_add(1) >= number
                 && one.sent.0 >= number
                 && self.are_majority([Voter(view.id, self.origin), Voter(node, one.origin)])
         };
@@ -266,11 +283,15 @@ impl Election {
             && decision.is_some_and(|one| one.calls.iter().any(|(id, replies)| *id == call && replies.is_some()))
     }
 
-    pub fn on_appended(&mut self, from: NodeId, Appended { term, round, number, origin, clean }: Appended) {
+    /// `unsynced`: the follower has logged so many further decisions, which its disk lacks.
+    pub fn on_appended(&mut self, from: NodeId, appended: Appended, unsynced: u64) {
+        let Appended { term, round, number, origin, clean } = appended;
         let (Role::Leader(own), true) = (&mut self.role, term == self.voted) else { return };
         let (round, follower) = (round.min(own.round), own.follower_as(from, origin));
-        (follower.round, follower.number) = (follower.round.max(round), follower.number.max(number));
-        follower.clean = follower.clean.max(clean);
+        if round >= follower.round {
+            (follower.round, follower.number) = (round, number.saturating_add(unsynced));
+        }
+        (follower.synced, follower.clean) = (follower.synced.max(number), follower.clean.max(clean));
     }
 
     pub fn on_heartbeat_reply(&mut self, Voter(from, origin): Voter, term: Term, round: u64) {
@@ -287,8 +308,8 @@ impl Election {
     /// Returns the greatest round and decision that a majority of the voters has.
     fn of_majority(&self, own: &Leadership, store: &Store, view: &View) -> (u64, u64) {
         let reached = |voter: &Voter| match own.follower_for(*voter) {
-            _ if self.stands_for(*voter, view) => (own.round, self.position(store).1),
-            Some((_, follower)) => (follower.round.max(follower.heartbeat), follower.number),
+            _ if self.stands_for(*voter, view) => (own.round, self.synced_part(self.voted, self.position(store).1)),
+            Some((_, follower)) => (follower.round.max(follower.heartbeat), follower.synced),
             None => (0, 0),
         };
         let [mut rounds, mut numbers]: [SmallVec<u64, 8>; 2] = Default::default();
@@ -323,7 +344,8 @@ impl Election {
         let Role::Leader(own) = &self.role else { return };
         let ((round, number), opening) = (self.of_majority(own, store, cx), own.opening);
         // With a single voter a decision is committed at once, and the followers must get it before.
-        let need_commits = self.send_appends(is_heartbeat, (round, number), store, cx);
+        let occasion = if is_heartbeat { Occasion::Heartbeat } else { Occasion::News };
+        let need_commits = self.send_appends(occasion, (round, number), store, cx);
         if number >= opening && number > self.committed(store) {
             let is_far = |member: &&crate::model::members::Member| member.datacenter != cx.members.datacenter;
             let far: Vec<NodeId> = cx.others().filter(is_far).map(|member| member.id).collect();
@@ -337,7 +359,7 @@ impl Election {
             far.into_iter()
                 .for_each(|id| _ = cx.send_if_heard(id, Message::Entries { entries: entries.to_vec(), more: None }));
             if need_commits {
-                self.send_appends(false, (round, number), store, cx);
+                self.send_appends(Occasion::Commit, (round, number), store, cx);
             }
         }
         let Role::Leader(own) = &mut self.role else { return };
@@ -349,8 +371,9 @@ impl Election {
         }
     }
 
-    /// `confirmed` is the result of `of_majority`. Returns true if a follower commits only what the leader has committed.
-    fn send_appends(&mut self, is_heartbeat: bool, confirmed: (u64, u64), store: &Store, cx: &mut Context) -> bool {
+    /// `confirmed` is the result of `of_majority`. Returns true if a follower may need to hear of a commit.
+    fn send_appends(&mut self, occasion: Occasion, confirmed: (u64, u64), store: &Store, cx: &mut Context) -> bool {
+        let is_heartbeat = occasion == Occasion::Heartbeat;
         let (committed, last, own_id) = (self.committed(store), self.position(store).1, cx.id);
         let Role::Leader(own) = &self.role else { return false };
         let commits_itself = |id| {
@@ -360,9 +383,12 @@ impl Election {
         };
         let group = cx.members.group().filter(|id| *id != own_id).map(|id| (id, commits_itself(id)));
         let group: SmallVec<(NodeId, bool), 4> = group.collect();
+        let (syncs, synced) = (self.synced.is_some(), self.synced_part(self.voted, last));
         let Role::Leader(own) = &mut self.role else { return false };
         let demand = own.demand;
-        let spare = own.thrift.spare_follower(&group, |id| own.followers.get(&id).map(Follower::progress), demand, cx);
+        // The faster one of two disks counts only if both followers get each decision at once.
+        let (need, progress_of) = (if syncs { Demand::Light } else { demand }, |id| own.followers.get(&id));
+        let spare = own.thrift.spare_follower(&group, |id| progress_of(id).map(Follower::progress), need, cx);
         let progress = Progress { committed, confirmed, bytes: store.bytes_appended() };
         for &(id, commits_itself) in &group {
             let follower = own.followers.get_or_default(id);
@@ -381,7 +407,13 @@ impl Election {
                 cx.send_if_heard(id, Message::Heartbeat { term: self.voted, round: own.round });
             }
             let previous = follower.begin_append(own.round, is_heartbeat);
-            if (previous, follower.sent.2) == (last, own.round) && (commits_itself || follower.sent.1 == committed) {
+            // A follower's clients must not wait for its own disk once the other two replicas have committed.
+            let is_outrun = syncs && occasion == Occasion::Commit && follower.synced < committed;
+            let awaits_commit = !commits_itself || is_outrun && cx.peers.has_called(id, cx.now);
+            let could_commit_more = commits_itself && committed.max(synced) > follower.sent.1.max(follower.sent_synced);
+            if (previous, follower.sent.2) == (last, own.round)
+                && !(awaits_commit && follower.sent.1 != committed || could_commit_more)
+            {
                 continue;
             }
             let previous = previous.clamp(committed, last);
@@ -394,6 +426,7 @@ impl Election {
                 base: self.base.clone(),
                 previous: (previous, before.unwrap_or(self.base.term)),
                 entries: self.proposed.range(skipped..).cloned().collect(),
+                synced: (synced < last).then_some(synced),
             };
             let is_quiet = demand == Demand::Delivered && commits_itself && !is_heartbeat;
             let mut quotes = Vec::new();
@@ -401,11 +434,11 @@ impl Election {
                 quotes.extend(own.quotes.extract_if(.., |(to, _)| *to == id).map(|(_, quote)| quote));
             }
             if cx.send_if_heard(id, append.into_message(is_quiet, quotes)) {
-                follower.sent = (last, committed, own.round);
+                (follower.sent, follower.sent_synced) = ((last, committed, own.round), synced);
             } else {
                 own.pending = Pending::Follower;
             }
         }
-        group.iter().any(|(_, commits_itself)| !commits_itself)
+        syncs || group.iter().any(|(_, commits_itself)| !commits_itself)
     }
 }

@@ -245,7 +245,7 @@ fn fate_of(state: &ReplicaState, Executed { stream, term, number }: Executed) ->
     }
 }
 
-/// Returns true if a majority of every other datacenter has logged the decision, and its leader has applied it.
+/// Returns true if a majority of every other datacenter has the decision on its disks, and its leader has applied it.
 fn is_everywhere(decision: Executed, view: &View) -> bool {
     let has_it = |datacenter| {
         let members = view.members.replicas().filter(move |member| member.datacenter == datacenter);
@@ -254,7 +254,7 @@ fn is_everywhere(decision: Executed, view: &View) -> bool {
         // A replica that has voted in a later term has not told that candidate about the decision.
         let has_majority = |leader: &ReplicaReport| {
             let counts =
-                |one: &&ReplicaReport| has(&one.logged) && (one.voted <= leader.voted || !Rule::Awaited.holds());
+                |one: &&ReplicaReport| has(one.durable()) && (one.voted <= leader.voted || !Rule::Awaited.holds());
             2 * reports.clone().filter(counts).count() > members.clone().count()
         };
         reports.clone().any(|report| report.is_leader && has(&report.applied) && has_majority(report))

@@ -1,4 +1,4 @@
-//! Starts a replica from its files, and finds out on each new connection which entries the datastore has.
+//! Finds out on each new connection which entries the datastore has.
 //!
 //! | what the replica finds | what the replica does |
 //! |---|---|
@@ -11,10 +11,10 @@
 //! | the marker is missing, open, too old, or older than a copied key | rebuilds the datastore |
 //! | the marker is from a rebuild whose start the files have lost | rebuilds the datastore |
 //! | the marker has several decisions that the log has lost | rebuilds the datastore |
-//! | a damaged record, or a marker further ahead | rebuilds the datastore, and becomes a new incarnation |
-//! | no files, restored files, or files of another boot that were not closed | becomes a new incarnation |
+//! | the marker is further ahead after a power failure | waits for the entries that other replicas have; or else rebuilds |
+//! | a damaged record, or a marker further ahead otherwise | rebuilds the datastore, and becomes a new incarnation |
 //!
-//! `source` decides which keys a rebuild may replace.
+//! `start` opens the files, and `source` decides which keys a rebuild may replace.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,147 +26,28 @@ use dynomite_ring::TokenSet;
 
 use crate::base::coverage::Branch;
 use crate::base::rules::Rule;
-use crate::consensus::election::Election;
 use crate::context::Context;
 use crate::datastore::batch::Frames;
 use crate::datastore::redis::recorder;
-use crate::model::effect::{Effects, FUNCTIONS, Kind, Value, integer};
+use crate::model::effect::{Effects, Kind, Value, integer};
 use crate::model::entry::Entry;
 use crate::model::marker::{Author, Executed, Marker, Place};
 use crate::model::position::Vector;
-use crate::repair::Repair;
-use crate::repair::bridge::Bridge;
 use crate::repair::key::Cause;
-use crate::repair::losses::Losses;
-use crate::repair::queue::Queue;
 use crate::repair::resync::ResyncCause;
 use crate::replica::Replica;
 use crate::replica::execute::written_keys;
 use crate::replica::redis::limits;
-use crate::state::ReplicaState;
-use crate::state::identity::{Identity, OwnStream};
-use crate::state::phase::{Doubt, Phase, Stage, Survey, Unmarked};
-use crate::storage::archive::Archive;
-use crate::storage::delivery::Delivery;
-use crate::storage::log::Log;
+use crate::state::phase::{Doubt, Stage, Survey, Unmarked};
 use crate::storage::recall::Recall;
-use crate::storage::record::{Recovered, State};
-use crate::transport::message::FileState;
+use crate::transport::message::ReplicaReport;
 use crate::transport::view::View;
 
 /// The first commands of a connection, without the two for each served database.
 const QUESTIONS: usize = 10;
+const AHEAD_OF_LOG: &str = "the datastore has writes that the log has lost in a power failure, so the log first gets them from the other replicas";
 
 impl Replica {
-    pub fn open(recovered: Recovered, cx: &mut Context) -> Replica {
-        let whole = recovered.tokens().clone();
-        let is_first = whole != cx.tokens;
-        let Recovered { state, entries, proposed, dirty, applied, delivered, mut parent, mut is_damaged, .. } =
-            recovered;
-        let log = cx.random.u64(..);
-        let identity = match &state {
-            Some(state) => Identity::recover(state, parent),
-            None => {
-                let parents = cx.settings.parents.iter().filter(|(tokens, _)| tokens.overlaps(&cx.tokens));
-                parents.for_each(|(_, history)| parent.join(history));
-                Identity::new(log, parent)
-            }
-        };
-        let is_complete = |state: &State| {
-            !recovered.is_copy && (recovered.is_closed || state.boot == cx.settings.boot && !recovered.has_zeroed_tail)
-        };
-        let (is_new, is_complete) = (state.is_none(), state.as_ref().is_some_and(is_complete));
-        let State { origin, voted, base, floor, is_whole, .. } = state.unwrap_or_default();
-        let is_own = |key: &Bytes| !is_first || key == FUNCTIONS || cx.is_in_range(key);
-        let queue = Queue::recover(dirty.into_iter().filter(|(key, _)| is_own(key)), recovered.stale, cx.now);
-        let archive = Archive::recover(recovered.files, recovered.ancestors, cx.now);
-        let mut replica = Replica {
-            state: ReplicaState {
-                log: Log { reduced: recovered.reduced, archive, ..Log::default() },
-                election: Election::new(origin, voted, base),
-                identity,
-                stream: OwnStream::default(),
-                phase: Phase::new(is_whole),
-                applied,
-                speculation: Default::default(),
-                eviction: Default::default(),
-                rewind: None,
-            },
-            repair: Repair::recover(
-                queue,
-                Bridge::recover(recovered.skip),
-                Losses::recover(recovered.loss, recovered.unread),
-            ),
-            delivery: Delivery::recover(delivered),
-            holds_entries: false,
-            audit: Default::default(),
-            rivals: Default::default(),
-            retirement: Default::default(),
-            streams: Default::default(),
-            feed: Default::default(),
-            backlog: Default::default(),
-            unconfirmed: Default::default(),
-            checkpoints: Default::default(),
-            files: Default::default(),
-            window: Default::default(),
-            recall: Default::default(),
-            replay: Default::default(),
-            listing: Default::default(),
-            executor: Default::default(),
-            held: Default::default(),
-            session: Default::default(),
-            markers: Default::default(),
-            pace: Default::default(),
-        };
-        replica.markers.set_tokens(&cx.tokens);
-        replica.state.log.store.skip_to(&floor);
-        for entry in entries {
-            cx.see(entry.micros);
-            if replica.state.log.accepts(&entry) {
-                // The process may have ended between a commit and the record of the state behind it.
-                replica.state.election.note_recovered(&entry);
-                replica.state.log.store.append(entry, cx.now);
-            } else if !entry.is_within(replica.state.log.logged()) {
-                is_damaged = true;
-                replica.repair.losses.on_unread(&entry);
-            }
-        }
-        is_damaged |= !replica.state.election.recover_proposed(proposed, &replica.state.log);
-        replica.state.election.proposed().iter().for_each(|entry| cx.see(entry.micros));
-        replica.state.applied.meet(replica.state.log.logged());
-        replica.state.applied.join(replica.state.log.floor());
-        replica.streams.add_known(replica.state.log.logged());
-        replica.state.stream.inherit(origin, replica.state.log.logged().get(origin));
-        if is_damaged {
-            replica.state.log.archive.set_state(FileState::Damaged);
-            replica.require_full_resync(ResyncCause::DamagedFile, cx);
-        } else if !is_new {
-            replica.state.log.archive.set_state(FileState::Intact);
-        }
-        if !is_new && !is_complete {
-            replica.streams.on_incomplete_files([origin, replica.state.election.base().stream]);
-        }
-        if is_damaged || !is_complete {
-            replica.markers.on_incomplete_log();
-        }
-        if is_new || (is_damaged || !is_complete) && Rule::Incarnation.holds() {
-            replica.renew_incarnation(cx);
-        }
-        if is_first {
-            replica.begin_part(&whole, cx);
-        } else {
-            replica.begin_file(false, cx);
-        }
-        replica
-    }
-
-    /// Lets a new log begin behind these entries.
-    pub fn begin_at(&mut self, floor: &Vector, cx: &mut Context) {
-        self.state.log.store.skip_to(floor);
-        self.state.log.archive.forget_files();
-        self.begin_file(true, cx);
-    }
-
     /// Lets a new log go on from the marker of a replica that has stopped in order.
     pub fn continue_from(&mut self, sealed: &Marker, cx: &mut Context) {
         self.state.identity.continue_from(sealed);
@@ -212,6 +93,29 @@ impl Replica {
         }
     }
 
+    /// Returns true while the datastore is ahead of files that have lost their end, and the log may yet catch up with it.
+    ///
+    /// The records of the last commits are among the first that a power failure takes. Only an election says which proposals
+    /// count, and a datastore that became the source before that would void the later ones.
+    pub fn awaits_lost_tail(&self, view: &View) -> bool {
+        let (log, election) = (&self.state.log, &self.state.election);
+        let is_meant = self.syncs.is_on() && self.markers.may_be_ahead_of_log() && Rule::LostTail.holds();
+        let marker = self.markers.last().filter(|one| is_meant && self.state.identity.has_written(one));
+        let Some(reached) = marker.map(Marker::reached) else { return false };
+        let has_leader = election.leader(view).is_some() && election.base().term == election.voted();
+        let has_more = |report: &ReplicaReport| {
+            let is_lacked = |(origin, last): (_, u64)| last.min(report.logged.get(origin)) > log.logged().get(origin);
+            log.logged().includes(&report.floor) && reached.iter().any(is_lacked)
+        };
+        !has_leader && reached.get(election.base().stream) > election.committed(log)
+            || view.reachable().any(|(_, report)| has_more(report))
+    }
+
+    /// Returns true if the log may lack several decisions that the datastore has executed up to this one.
+    fn may_have_lost(&self, last: &Executed) -> bool {
+        last.term.1 != self.state.election.origin() || self.syncs.may_have_lost(last.term)
+    }
+
     /// `need` says what the datastore lacks.
     pub fn refuse_connection(&mut self, need: &str, error: &[u8], view: &View) {
         let error = error[1..].trim_ascii_end().escape_ascii();
@@ -237,6 +141,11 @@ impl Replica {
         let is_first_answer = !self.session.has_answered();
         let had_dropped = self.state.phase.count_dropped(self.state.log.floor());
         self.markers.on_read(Value::of(position).text());
+        if self.awaits_lost_tail(cx) {
+            self.session.lose();
+            self.session.refuse(AHEAD_OF_LOG.to_owned(), cx.now);
+            return replies.iter().map(|reply| reply.len()).sum();
+        }
         self.state.eviction.read_policy(info, &mut cx.view);
         self.executor.limits.on_configuration(limits);
         if let Some(author) = self.markers.last().and_then(|marker| marker.author).filter(|_| is_first_answer) {
@@ -361,8 +270,8 @@ impl Replica {
     fn locate(&mut self, marker: Option<&Marker>, last_keys: Option<&BTreeSet<Bytes>>, cx: &mut Context) {
         let nothing = Marker::default();
         let found @ Marker { applied, executed, .. } = marker.unwrap_or(&nothing);
-        let (origin, stream, checked) =
-            (self.state.election.origin(), self.state.stream.origin(), self.state.applied.clone());
+        let (stream, checked) = (self.state.stream.origin(), self.state.applied.clone());
+        let is_interrupted = self.syncs.is_on() && self.markers.may_be_ahead_of_log();
         let mut before = applied.clone();
         let is_unlogged = applied.get(stream) == self.state.log.logged().get(stream) + 1;
         if is_unlogged {
@@ -372,7 +281,12 @@ impl Replica {
             self.require_full_resync(ResyncCause::DataLost, cx);
         } else if !self.state.log.logged().includes(&before) {
             self.require_full_resync(ResyncCause::UnloggedWrites, cx);
-            self.renew_incarnation(cx);
+            if !is_interrupted {
+                self.renew_incarnation(cx);
+            }
+        } else if is_interrupted && found.author.is_some_and(|author| author.has_wrong_keys) {
+            // Only the lost records may have said which keys those are.
+            self.require_full_resync(ResyncCause::UnloggedWrites, cx);
         } else if self.state.identity.has_forgotten_rebuild(found) {
             // After a power failure, the files can still say that the datastore is whole.
             self.require_full_resync(ResyncCause::UnfinishedRebuild, cx);
@@ -400,8 +314,11 @@ impl Replica {
             executed.iter().flat_map(|last| (0..=last.number).rev().map(|number| Executed { number, ..*last }));
         let logged = earlier.find(is_logged);
         self.state.speculation.on_located(logged);
-        // The datastore names only the keys of its last decision, and an earlier incarnation may have lost the others.
-        if executed.zip(logged).is_some_and(|(last, logged)| last.term.1 != origin && last.number > logged.number + 1) {
+        // The datastore names only the keys of its last decision, and the log may have lost the others.
+        if executed
+            .zip(logged)
+            .is_some_and(|(last, logged)| self.may_have_lost(&last) && last.number > logged.number + 1)
+        {
             self.require_full_resync(ResyncCause::UnloggedWrites, cx);
         }
         if !self.state.phase.is_whole() {
@@ -445,7 +362,7 @@ impl Replica {
             |one: &&Arc<Entry>| one.origin == last.stream && uncommitted.contains(&one.number) && !last.includes(one);
         let Some(first) = entries.iter().find(replaces) else { return };
         self.state.speculation.on_located(Some(Executed { number: first.number - 1, ..last }));
-        if last.term.1 != self.state.election.origin() && last.number > first.number {
+        if self.may_have_lost(&last) && last.number > first.number {
             return self.require_full_resync(ResyncCause::UnloggedWrites, cx);
         }
         self.mark_last_batch(Cause::WrongValue, self.state.phase.survey().last_keys.clone().as_ref(), cx);

@@ -30,6 +30,8 @@ pub struct Files {
     skips: u64,
     /// The last `Record::Loss`.
     loss: (Loss, u64),
+    /// The content of the last `Record::Durable`.
+    may_lag_datastore: bool,
 }
 
 impl Files {
@@ -80,6 +82,16 @@ impl Replica {
                 self.files.begin_soon();
             }
         }
+        if self.syncs.is_on() && self.files.may_lag_datastore != self.markers.may_be_ahead_of_log() {
+            self.files.may_lag_datastore = self.markers.may_be_ahead_of_log();
+            cx.record(&Record::Durable { may_lag_datastore: self.files.may_lag_datastore });
+        }
+        // A file says in its start whether it is synced.
+        if self.syncs.is_on() != self.must_sync(cx) {
+            self.sync_at_once(cx);
+            self.files.begin_soon();
+        }
+        self.sync_if_due(cx);
         self.files.bytes += cx.out.records.bytes();
         // A file begins with the dirty and the reduced keys, which must not be most of it.
         let backlog = if self.state.log.reduced.is_active() || self.state.log.archive.files().len() > FILES_PER_MEMORY {
@@ -101,12 +113,15 @@ impl Replica {
 
     /// A file has the forms of one version, so that a release that cannot read them refuses it.
     pub fn on_new_version(&mut self, cx: &mut Context) {
+        self.sync_at_once(cx);
         self.begin_file(false, cx);
     }
 
     /// Begins the first file of a part of a shard. The files of the whole precede it, because the datastore's last save needs them.
     pub fn begin_part(&mut self, whole: &TokenSet, cx: &mut Context) {
         let ages = self.state.log.archive.divide(whole, &cx.tokens);
+        // The directory of the whole is deleted next.
+        self.sync_at_once(cx);
         self.begin_file(true, cx);
         if let Some(segment) = &mut cx.out.segment {
             segment.inherited = ages.into_iter().map(|age| InheritedFile { shard: whole.id(), age }).collect();
@@ -133,6 +148,7 @@ impl Replica {
             appended: Some(appended),
             skips: self.state.log.skips(),
             loss,
+            may_lag_datastore: self.markers.may_be_ahead_of_log(),
             ..Files::default()
         };
         let first = [
@@ -153,7 +169,8 @@ impl Replica {
         let proposed = self.state.election.proposed().iter().cloned().map(Record::Proposed);
         let records = state.chain(self.delivery.records()).chain(entries).chain(proposed);
         let mut start = header(cx.version);
-        records.chain(self.repair.queue.records()).for_each(|record| record.encode(&mut start));
+        let last = self.syncs.is_on().then_some(Record::Durable { may_lag_datastore: self.files.may_lag_datastore });
+        records.chain(self.repair.queue.records()).chain(last).for_each(|record| record.encode(&mut start));
         self.files.start_bytes = start.len();
         cx.out.segment = Some(Segment { start, logged, floor, files_kept, inherited: Vec::new() });
     }

@@ -22,7 +22,7 @@ pub(crate) struct Quote {
 /// An append whose last entry lacks the quoted values, which are in the order of their positions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QuotingAppend {
-    append: Append,
+    pub(super) append: Append,
     is_quiet: bool,
     quotes: Vec<Quote>,
 }
@@ -30,21 +30,25 @@ pub(crate) struct QuotingAppend {
 impl Append {
     /// The quotes belong to the last entry.
     pub fn into_message(mut self, is_quiet: bool, quotes: Vec<Quote>) -> Message {
-        match self.entries.last_mut() {
-            Some(entry) if !quotes.is_empty() => {
-                let mut rest = Vec::new();
-                let mut from = 0;
-                for quote in &quotes {
-                    rest.extend_from_slice(&entry.effects[from..quote.at]);
-                    from = quote.at + quote.range.len();
-                }
-                rest.extend_from_slice(&entry.effects[from..]);
-                Arc::make_mut(entry).effects = rest.into();
-                Message::QuotingAppend(Box::new(QuotingAppend { append: self, is_quiet, quotes }))
+        if let Some(entry) = self.entries.last_mut().filter(|_| !quotes.is_empty()) {
+            let mut rest = Vec::new();
+            let mut from = 0;
+            for quote in &quotes {
+                rest.extend_from_slice(&entry.effects[from..quote.at]);
+                from = quote.at + quote.range.len();
             }
-            _ if is_quiet => Message::QuietAppend(Box::new(self)),
-            _ => Message::Append(Box::new(self)),
+            rest.extend_from_slice(&entry.effects[from..]);
+            Arc::make_mut(entry).effects = rest.into();
         }
+        match self.synced.take() {
+            Some(synced) => Message::SyncingAppend(Box::new(QuotingAppend { append: self, is_quiet, quotes }), synced),
+            None if quotes.is_empty() || self.entries.is_empty() => self.into_whole(is_quiet),
+            None => Message::QuotingAppend(Box::new(QuotingAppend { append: self, is_quiet, quotes })),
+        }
+    }
+
+    fn into_whole(self, is_quiet: bool) -> Message {
+        if is_quiet { Message::QuietAppend(Box::new(self)) } else { Message::Append(Box::new(self)) }
     }
 }
 
@@ -55,7 +59,9 @@ impl QuotingAppend {
 
     /// Returns the whole append. `None`: a call has ended or differs. The follower then gets the entry as after a lost message.
     pub fn complete<'a>(mut self, frames_of: impl Fn(u64) -> Option<&'a [u8]>) -> Option<Message> {
-        let entry = self.append.entries.last_mut()?;
+        let Some(entry) = self.append.entries.last_mut().filter(|_| !self.quotes.is_empty()) else {
+            return Some(self.append.into_whole(self.is_quiet));
+        };
         let mut rest = &entry.effects[..];
         let mut parts = Vec::new();
         let mut length = 0;
@@ -69,7 +75,7 @@ impl QuotingAppend {
         }
         parts.push(rest);
         Arc::make_mut(entry).effects = parts.concat().into();
-        Some(self.append.into_message(self.is_quiet, Vec::new()))
+        Some(self.append.into_whole(self.is_quiet))
     }
 }
 
@@ -86,7 +92,7 @@ mod tests {
             smallvec::SmallVec::from([
                 Entry { origin, number: 1, micros: 0, shard: 0, seen, decision: None, effects }.into()
             ]);
-        let append = Append { term, round: 0, committed: 0, base, previous, entries };
+        let append = Append { term, round: 0, committed: 0, base, previous, entries, synced: None };
         let frames = b"a second, a first";
         let quote =
             |range: Range<usize>, at| Quote { call: 7, checksum: crc32fast::hash(&frames[range.clone()]), range, at };

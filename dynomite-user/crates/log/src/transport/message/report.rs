@@ -64,9 +64,17 @@ pub(crate) struct ReplicaReport {
     /// A message has it beside the report.
     #[serde(skip)]
     pub history: History,
+    /// The entries that its disk has. `None`: it has all, or the replica does not sync.
+    #[serde(skip)]
+    pub synced: Option<Vector>,
 }
 
 impl ReplicaReport {
+    /// Returns the entries for which the replica counts.
+    pub fn durable(&self) -> &Vector {
+        self.synced.as_ref().unwrap_or(&self.logged)
+    }
+
     pub fn span(&self) -> Span<'_> {
         let (offer, is_whole) = (self.history.offer.as_ref(), self.content == Content::Whole);
         Span { floor: &self.floor, logged: &self.logged, offer, is_whole }

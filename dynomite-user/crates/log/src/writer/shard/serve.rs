@@ -26,7 +26,7 @@ impl Shard {
     #[inline]
     pub(super) fn is_routine(&self, message: &Message) -> bool {
         let term = match message {
-            Message::Call { .. } | Message::Answer { .. } | Message::Appended(_) => return true,
+            Message::Call { .. } | Message::Answer { .. } | Message::Appended(_) | Message::Syncing(..) => return true,
             Message::Entries { more, .. } => return more.is_none(),
             Message::Append(append) | Message::QuietAppend(append) => append.term,
             Message::QuotingAppend(short) => short.term(),
@@ -97,7 +97,7 @@ impl Shard {
                 send(replica, &mut self.router.jobs, cx);
             }
         }
-        self.confirmations.answer(self.replica.as_ref().map(|replica| replica.store().logged()), cx);
+        self.confirmations.answer(self.replica.as_ref().map(Replica::durable), cx);
         // The batch may have returned jobs, and entries may count as applied without one.
         self.router.advance(self.replica.as_mut(), cx);
         collects_until
