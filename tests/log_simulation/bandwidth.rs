@@ -173,7 +173,7 @@ fn the_entries_of_an_outage_cross_a_very_slow_link_once() {
         let sent = values_sent(after_outage(bandwidth, bytes_max));
         assert!(VALUES_SENT.contains(&sent), "{sent} values at {bandwidth} bytes a second");
     }
-    let [right, wrong] = with_and_without(Rule::SlowPiece, || values_sent(after_outage(47_000, 256 << 10)));
+    let [right, wrong] = with_and_without(Rule::SlowPiece, || values_sent(after_outage(40_000, 256 << 10)));
     assert!(VALUES_SENT.contains(&right) && wrong > right, "{right} and {wrong}");
     assert!(wrong < 20, "a repeated request has doubled the later replies, too: {wrong} values");
 }

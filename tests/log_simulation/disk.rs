@@ -184,7 +184,7 @@ impl World {
         let files = &mut self.nodes[at].files;
         // A relaxed replica cannot tell a hole from damage, which is another fault.
         let tears = files.are_durable() && self.random.bool();
-        files.lose_unsynced(Some(&mut self.random).filter(|_| tears));
+        files.lose_unsynced(tears.then_some(&mut self.random));
         self.lose_files(at, true);
     }
 

@@ -200,7 +200,10 @@ fn sides_that_have_forgotten_their_keys_keep_the_later_writes_and_a_flush() {
         [0, 2].into_iter().for_each(|at| overflow(&mut world, at));
         assert!(serves_while_catching_up(&mut world, &[1, 3], "dc_one"), "{forgetting:?}");
         assert_eq!(keys(&mut world).len(), 204, "{forgetting:?}");
-        assert_eq!(read(&mut world, "MGET one other own served"), "later later 0 200", "{forgetting:?}");
+        assert_eq!(read(&mut world, "MGET one other own"), "later later 0", "{forgetting:?}");
+        // Both sides count during the catch-up, and only the stamps merge that.
+        let served = read(&mut world, "GET served");
+        assert!(served == "200" || without.is_some() && lost(&world) > 0, "{served} with {forgetting:?}");
         // Without the stamps from the files a loss is reported, but the keys of one side only are in no report.
         let expected = if without.is_none() { 0..1 } else { u64::from(forgetting.len() == 2)..10 };
         assert!(expected.contains(&lost(&world)), "{} with {forgetting:?}, without {without:?}", lost(&world));

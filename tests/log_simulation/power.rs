@@ -174,6 +174,18 @@ fn a_write_for_all_datacenters_waits_for_the_disks_of_each() {
 }
 
 #[test]
+fn a_new_cluster_syncs_as_soon_as_it_serves() {
+    for (seed, racks) in (0..20).zip([&[3][..], &[3, 3]].into_iter().cycle()) {
+        let mut world = World::new(fastrand::Rng::with_seed(seed), racks);
+        while !world.is_settled(false) {
+            assert!(world.now < 5000, "seed {seed}");
+            world.step();
+        }
+        assert!((0..world.nodes.len()).all(|at| !status(&world, at).is_relaxed), "seed {seed}");
+    }
+}
+
+#[test]
 fn an_idle_replica_stops_syncing() {
     let (mut world, leader, _) = at_quorum();
     assert_eq!(timed(&mut world, leader, "INCR n").0, ":1\r\n");

@@ -11,7 +11,7 @@ use crate::faults::Fault::{
 use crate::features::{Feature, Features};
 use crate::histories::{QUORUM, cluster, values};
 use crate::outages::{cut, read};
-use crate::schedule::{FIRST_WITH_CHANGES, Focus, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED, WITH_SYNCS};
+use crate::schedule::{FIRST_WITH_CHANGES, Focus, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED};
 use crate::shards::{ask, keys, replies};
 use crate::world::World;
 
@@ -57,8 +57,6 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 1_510_008_904, &[], &[]),
     // A transaction is repeated after a handover, while another key keeps a void write.
     (STABLE + 1_910_003_859, &[], &[]),
-    // A node wakes, sends a call through a relay, and only then reads an old goodbye of the receiver.
-    (WITH_SYNCS + FIRST_WITH_CHANGES + 3, &[], &[Branch::GoodbyeOfSuccessor]),
     // An evicting datastore is flushed before its first keys are counted.
     (STABLE + 720_006_039, &[], &[]),
     // A witness begins its own rebuild while it is asked for a sample.
@@ -356,4 +354,26 @@ fn a_blocking_command_outlasts_the_loss_of_its_link_beside_a_relay() {
     world.run(1000);
     assert_eq!(replies(&mut world, 2), "*2\r\n$1\r\nq\r\n$1\r\na\r\n");
     assert_reached(&[Branch::WaitBesideRelay]);
+}
+
+#[test]
+fn an_old_goodbye_repeats_no_call_that_has_gone_through_a_relay() {
+    let (mut world, leader, [caller, _]) = crate::votes::at_quorum();
+    // The goodbye stays on the old link, and the leader goes on under the same id.
+    world.cuts.insert((leader, caller));
+    world.nodes[leader].writer.as_mut().unwrap().say_goodbye();
+    world.nodes[leader].has_news = true;
+    world.run(1000);
+    world.send(caller, caller, &words("INCR n"));
+    while values(&mut world, "n")[leader].is_empty() {
+        assert!(world.now < 10_000);
+        world.step();
+    }
+    world.cuts.clear();
+    world.run(2000);
+    assert_eq!(
+        (replies(&mut world, caller), values(&mut world, "n").concat()),
+        (":1\r\n".to_owned(), "111".to_owned())
+    );
+    assert_reached(&[Branch::GoodbyeOfSuccessor]);
 }

@@ -158,6 +158,7 @@ pub fn settings() -> Settings {
 
 impl World {
     /// `racks` has the number of racks of each datacenter. Each rack has one node.
+    #[cfg(test)]
     pub fn new(random: fastrand::Rng, racks: &[usize]) -> World {
         World::of_version(random, racks, Version::NEWEST, |_| vec![vec![0]])
     }

@@ -324,6 +324,13 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
             found.warning(address, finding, "bring back the missing replicas, or raise log_bytes_max and reload");
         }
     }
+    let cannot_sync =
+        |log: &api::LogStatus| (1..dynomite_log::Version::SYNCS.number().into()).contains(&log.version_max);
+    let older: Vec<String> = logs().filter(|(_, log)| cannot_sync(log)).map(|(one, _)| one.address()).collect();
+    if !older.is_empty() {
+        let finding = format!("no write waits for a disk, because {} cannot sync the log", older.join(", "));
+        found.warning("cluster", finding, "finish the upgrade");
+    }
     let losers: Vec<String> = logs().filter(|(_, log)| log.lost_entries > 0).map(|(one, _)| one.address()).collect();
     if !losers.is_empty() && logs().all(|(_, log)| log.lost_entries == 0 || log.lost_in_conflicts) {
         let finding = format!(

@@ -117,7 +117,7 @@ fn connections_closed(stats: &str) -> Vec<(String, u64)> {
         ("client-output-buffer-limit", "client_output_buffer_limit_disconnections"),
         ("client-query-buffer-limit", "client_query_buffer_limit_disconnections"),
         ("maxmemory-clients", "evicted_clients"),
-        ("maxclients", "rejected_connections"),
+        ("maxclients or protected-mode", "rejected_connections"),
     ];
     let count = |field| info_fields::value_of(stats, field)?.parse().ok().filter(|count| *count > 0);
     limits.into_iter().filter_map(|(setting, field)| Some((setting.to_owned(), count(field)?))).collect()

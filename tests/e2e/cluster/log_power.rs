@@ -92,10 +92,6 @@ fn lost_in_cuts(durability: &str, cuts: usize, has_absent: impl Fn(usize) -> boo
     for cut in 0..cuts {
         cluster.until_led();
         for member in &cluster.members {
-            until("the log has its newest version", || {
-                let log = member.node.log_figures();
-                log["version"] == log["version_max"]
-            });
             // A replay needs a save that is newer than the last copied key.
             let mut datastore = member.datastore.as_ref().unwrap().client();
             until("the datastore saves", || datastore.ask("SAVE") == Value::ok());

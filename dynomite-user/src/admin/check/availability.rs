@@ -73,7 +73,9 @@ fn serves(replicas: &[&MemberRow], has_log: bool) -> bool {
                 .is_some_and(|report| report.figures.is_datastore_up != Some(false) && !report.figures.is_excluded);
         if let Some(log) = log_of(replica) {
             let has_leader = !log.leader.is_empty();
-            let executes = is_readable && log.state_code == LogCode::Ready || log.state_code == LogCode::Behind;
+            // A leader decides nothing while it waits for the copy of a wrong key.
+            let only_catches_up = log.state_code == LogCode::Behind && !(needs_quorum && log.keys_in_doubt > 0);
+            let executes = is_readable && log.state_code == LogCode::Ready || only_catches_up;
             let serves_itself = executes && (has_leader || !needs_quorum);
             // The leader of a range that moves may be its previous owner.
             if !log.full && !is_out_of_memory(replica) && (serves_itself || replica.is_copying() && has_leader) {
@@ -180,6 +182,20 @@ mod tests {
         assert_eq!(in_state(LogCode::NotReady).unwrap(), "All keys are served, but not by dc2.");
         let cut_off = with_log(|member| member.report = None);
         assert_eq!(cut_off.unwrap(), "All keys are served. No node of dc2 answers the check.");
+    }
+
+    #[test]
+    fn a_leader_that_waits_for_a_key_does_not_serve() {
+        let with_doubts = |keys_in_doubt| {
+            with_log(|member| {
+                let (leader, state_code) = ("dc2:1".to_owned(), LogCode::Behind);
+                let log = LogStatus { enabled: true, leader, state_code, keys_in_doubt, ..LogStatus::default() };
+                report(member).figures.log = Some(log);
+                report(member).levels = Some(Consistency { read: "DC_QUORUM".into(), write: "DC_QUORUM".into() });
+            })
+        };
+        assert_eq!(with_doubts(0).unwrap(), "All keys are served.");
+        assert_eq!(with_doubts(1).unwrap(), "All keys are served, but not by dc2.");
     }
 
     #[test]

@@ -150,6 +150,12 @@ fn each_fault_has_one_line() {
     finds("PROBLEM  cluster: writes to the keys of b:1 are lost or may be, because both sides", |report| {
         report.figures.log = Some(api::LogStatus { lost_entries: 1, lost_in_conflicts: true, ..led() });
     });
+    finds("WARNING  cluster: no write waits for a disk, because b:1 cannot sync", |report| {
+        report.figures.log = Some(api::LogStatus { version_max: 9, ..led() });
+    });
+    finds("WARNING  b:1: a sync of its log takes over half a second", |report| {
+        report.figures.log = Some(api::LogStatus { disk_slow: true, ..led() });
+    });
     finds("WARNING  cluster: writes can be lost", |report| report.figures.log = Some(api::LogStatus::default()));
     finds("WARNING  cluster: the nodes have the versions", |report| report.figures.version = "2".into());
     finds("WARNING  b:1: it has more than the others", |report| report.datastore.as_mut().unwrap().keys *= 2);

@@ -142,7 +142,7 @@ impl OptionKind {
         };
         let is_quote = |c: char| STRAIGHT.contains(c) || CURLY.contains(c);
         let is_in = |start, end| text.starts_with(start) && text.ends_with(end);
-        let joins_words = |word: &&str| word.trim_end_matches(';').contains([';', '；', '，', '、']);
+        let joins_words = |word: &&str| word.contains([';', '；', '，', '、']);
         match self {
             OptionKind::Secret if is_between(&[CURLY]) => Some("curly quotes"),
             OptionKind::Secret if is_in("$(", ")") || is_in("{{", "}}") => {

@@ -83,6 +83,7 @@ fn a_form_that_would_be_misread_is_an_error() {
         ("hash_prefixes: a\u{200b}", "has invisible characters"),
         ("hash_prefixes: a\u{a0}b", "has invisible characters"),
         ("hash_prefixes: 'bull:;rq:'", "has separators other than commas"),
+        ("hash_prefixes: 'bull:; rq:'", "has separators other than commas"),
         ("hash_prefixes: 'bull:，rq:'", "has separators other than commas"),
         ("requirepass: $(cat NAME1)", "has the marks of a placeholder"),
         ("requirepass: '{{ NAME1 }}'", "has the marks of a placeholder"),

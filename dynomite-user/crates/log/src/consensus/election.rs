@@ -79,7 +79,7 @@ pub struct Election {
     /// The last decision that the leader of this term is known to have on its disk.
     synced_by_leader: (Term, u64),
     yields_until: Moment,
-    /// What the disk has. `None`: nothing waits for the disk.
+    /// The promise that the disk has. `None`: nothing waits for the disk.
     synced: Option<Promise>,
     /// A vote that leaves when the disk has it: the candidate and its term.
     owed_vote: Option<(NodeId, Term)>,

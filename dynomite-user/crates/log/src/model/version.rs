@@ -84,6 +84,8 @@ pub struct Negotiation {
     uses: Version,
     /// An earlier process of this node still serves clients, and its release is unknown.
     has_predecessor: bool,
+    /// This process has found no files, so it has replaced no process that had the log.
+    is_new: bool,
     /// A client has sent this node a write.
     has_writes: bool,
     links: SortedMap<NodeId, Link>,
@@ -106,6 +108,11 @@ impl Negotiation {
 
     pub fn set_predecessor(&mut self, has_predecessor: bool) {
         self.has_predecessor = has_predecessor;
+    }
+
+    /// A new cluster must not be relaxed for `SETTLING_TIME`, which only a hot restart needs.
+    pub fn set_new(&mut self, is_new: bool) {
+        self.is_new = is_new;
     }
 
     /// A client writes. Returns true if `advance` must precede that write.
@@ -169,7 +176,7 @@ impl Negotiation {
         let is_agreed = agreed > self.uses && ring.has(own) && (!is_lone || self.has_writes);
         match &self.agreement {
             _ if !is_agreed => self.agreement = None,
-            _ if is_lone => self.uses = agreed,
+            _ if is_lone || self.is_new => self.uses = agreed,
             None => self.agreement = Some(Agreement { since: now, absent: SortedMap::default() }),
             Some(agreement) if now.since(agreement.since) >= SETTLING_TIME => {
                 self.uses = agreed;

@@ -35,6 +35,7 @@ impl Writer {
     pub fn open(&mut self, mut files: Vec<Recovered>) {
         files.retain(|one| !one.tokens().is_empty());
         files.sort_by_key(|one| one.tokens().size());
+        self.versions.set_new(files.is_empty());
         files.iter().for_each(|one| self.versions.adopt(one.version));
         self.follow_version();
         files.iter().for_each(|one| self.on_accepted(one.accepted_micros));

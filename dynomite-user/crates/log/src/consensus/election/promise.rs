@@ -10,7 +10,7 @@ use crate::model::entry::Term;
 use crate::model::position::Origin;
 use crate::storage::store::Store;
 
-/// What a voter must not forget.
+/// The state that a voter must not forget.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Promise {
     origin: Origin,

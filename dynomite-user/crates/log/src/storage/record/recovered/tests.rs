@@ -1,3 +1,5 @@
+//! Files that are whole, cut, torn or damaged.
+
 use super::*;
 use crate::model::position::Origin;
 use crate::storage::record::{HEADER_START, header};
