@@ -463,8 +463,9 @@ fn a_repeated_script_is_acknowledged_when_the_first_leader_has_its_undeclared_ke
     let script = "local last = redis.call('TIME')[1] + (redis.call('GET', 'seconds') or 0) \
                   while tonumber(redis.call('TIME')[1]) < last do end return redis.call('INCR', 'n')";
     assert_eq!(client.call(["EVAL", script, "0"]), Value::Integer(1));
+    // A follower applies a decision only after its commit.
+    until("the other datastore has the write once", || datastores[next].ask("GET n").text() == "1");
     cluster.members[next].node.kill();
-    assert_eq!(datastores[next].ask("GET n").text(), "1");
     cluster.members[next].datastore.as_mut().unwrap().restart();
     cluster.members[next].node.launch();
     until("the node answers", || cluster.members[next].node.try_stat("uptime").is_some());
