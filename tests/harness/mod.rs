@@ -3,6 +3,7 @@
 //! process.
 
 pub mod address;
+pub mod boot;
 pub mod client;
 pub mod cluster;
 pub mod datastore;

@@ -5,7 +5,7 @@
 //! `dump.rdb`. A host of memcached has `items` instead.
 
 use std::fs::{self, File};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -89,13 +89,9 @@ impl Site {
     /// Starts the released daemon with a boot id of its own, so that the sample is of another boot on every machine.
     pub fn released(sample: &str) -> Site {
         let root = tempfile::tempdir().expect("a directory");
-        let (boot, program) = (root.path().join("boot"), root.path().join("dynomite"));
+        let boot = root.path().join("boot");
         fs::write(&boot, "the boot of the sample\n").expect("written");
-        let mount = format!("mount -n --bind {} /proc/sys/kernel/random/boot_id", boot.display());
-        let daemon = dynomite().display().to_string();
-        let script = format!("#!/bin/sh\nexec unshare -m sh -c '{mount} && exec \"$0\" \"$@\"' {daemon:?} \"$@\"\n");
-        fs::write(&program, script).expect("written");
-        fs::set_permissions(&program, fs::Permissions::from_mode(0o700)).expect("executable");
+        let program = dynomite_tests::boot::daemon_in(&boot);
         Site::start(shape(sample), root, &program, |_| {}).expect("recording needs the datastore")
     }
 

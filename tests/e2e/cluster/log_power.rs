@@ -1,13 +1,12 @@
 //! Power failures of all hosts, on a disk that drops the blocks which were not synced. These tests need root.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use dynomite_tests::boot::daemon_in;
 use dynomite_tests::need::{need, skip};
-use dynomite_tests::node::dynomite;
 use dynomite_tests::resp::words;
 use dynomite_tests::{Client, Cluster, Random, Shape, Value, random, until};
 use tempfile::TempDir;
@@ -31,12 +30,6 @@ impl Disk {
         let disk = Disk { directory: tempfile::tempdir().unwrap(), boots: 0 };
         disk.run("mkdir state && truncate -s 400M image && mkfs.ext4 -q image");
         disk.boot();
-        // Each node gets the boot id of this disk.
-        let (boot, daemon) = (disk.path("boot"), dynomite());
-        let mount = format!("mount -n --bind {} /proc/sys/kernel/random/boot_id", boot.display());
-        let script = format!("#!/bin/sh\nexec unshare -m sh -c '{mount} && exec \"$0\" \"$@\"' {daemon:?} \"$@\"\n");
-        fs::write(disk.path("dynomite"), script).unwrap();
-        fs::set_permissions(disk.path("dynomite"), fs::Permissions::from_mode(0o700)).unwrap();
         Some(disk)
     }
 
@@ -86,8 +79,9 @@ fn lost_in_cuts(durability: &str, cuts: usize, has_absent: impl Fn(usize) -> boo
     let shape = shape.line(&format!("durability: {durability}")).line("log_bytes_max: 1mb");
     let mut cluster = Cluster::start(shape.line(&format!("state_directory: {}", disk.path("state").display())))?;
     let (mut lost, mut random) = (0, Random::from_seed(random::seed()));
+    let program = daemon_in(&disk.path("boot"));
     for member in &mut cluster.members {
-        member.node.settings.program = disk.path("dynomite");
+        member.node.settings.program.clone_from(&program);
     }
     for cut in 0..cuts {
         cluster.until_led();

@@ -5,7 +5,7 @@
 //! - If the voters that still exist are no majority, all replicas together elect a leader. It starts a new stream of decisions, so
 //!   no number is used twice. A new cluster begins in this way.
 //! - Only decisions that are not committed are proposed. Committed ones are entries like all others, and any replica passes them on.
-//! - A follower that is a majority together with the leader commits what it accepts, which saves its clients a round trip.
+//! - A follower that is a majority together with the leader commits what both have synced, which saves its clients a round trip.
 //! - A vote names the entries of other datacenters for which clients have waited, and counts when the candidate has them.
 //!
 //! `docs/internals/log.md` has the safety argument. This file has the state; `follower`, `campaign` and `leader` have the roles.

@@ -312,6 +312,6 @@ mod tests {
         let [(_, announcement)] = node.advance(NodeId(0), &ring, Moment(0))[..] else { panic!("no announcement") };
         let mut bytes = Vec::new();
         crate::base::encoding::write_value(&announcement, &mut bytes);
-        assert_eq!(bytes[..2], [10, 9]);
+        assert_eq!(bytes[..4], [10, 9, 9, 9]);
     }
 }

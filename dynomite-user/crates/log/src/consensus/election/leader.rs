@@ -114,8 +114,8 @@ impl Leadership {
 
     /// A follower has answered as this incarnation.
     fn follower_as(&mut self, id: NodeId, origin: Origin) -> &mut Follower {
+        self.recount();
         let follower = self.followers.get_or_default(id);
-        self.pending = self.pending.max(Pending::Follower);
         if follower.origin != origin {
             self.has_final_voters = false;
             *follower = Follower { origin, round: 0, heartbeat: 0, number: 0, synced: 0, clean: 0, ..*follower };
@@ -387,8 +387,8 @@ impl Election {
         let Role::Leader(own) = &mut self.role else { return false };
         let demand = own.demand;
         // The faster one of two disks counts only if both followers get each decision at once.
-        let (need, progress_of) = (if syncs { Demand::Light } else { demand }, |id| own.followers.get(&id));
-        let spare = own.thrift.spare_follower(&group, |id| progress_of(id).map(Follower::progress), need, cx);
+        let need = if syncs { Demand::Light } else { demand };
+        let spare = own.thrift.spare_follower(&group, |id| own.followers.get(&id).map(Follower::progress), need, cx);
         let progress = Progress { committed, confirmed, bytes: store.bytes_appended() };
         for &(id, commits_itself) in &group {
             let follower = own.followers.get_or_default(id);

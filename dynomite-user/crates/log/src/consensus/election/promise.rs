@@ -1,7 +1,8 @@
 //! **A vote leaves, and a replica counts toward a commit, only for what its disk has.** So a power failure takes nothing from a
 //! voter that another replica relies on.
 //!
-//! Pre-votes and rounds promise nothing, and are answered at once. So a read never waits for a disk.
+//! Pre-votes and rounds promise nothing, and are answered at once. So a read waits for a disk only if its key has an
+//! open decision.
 
 use super::{Election, Role};
 use crate::base::rules::Rule;

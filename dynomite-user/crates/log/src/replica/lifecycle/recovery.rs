@@ -99,7 +99,7 @@ impl Replica {
     /// count, and a datastore that became the source before that would void the later ones.
     pub fn awaits_lost_tail(&self, view: &View) -> bool {
         let (log, election) = (&self.state.log, &self.state.election);
-        let is_meant = self.syncs.is_on() && self.markers.may_be_ahead_of_log() && Rule::LostTail.holds();
+        let is_meant = self.is_interrupted() && Rule::LostTail.holds();
         let marker = self.markers.last().filter(|one| is_meant && self.state.identity.has_written(one));
         let Some(reached) = marker.map(Marker::reached) else { return false };
         let has_leader = election.leader(view).is_some() && election.base().term == election.voted();
@@ -109,6 +109,11 @@ impl Replica {
         };
         !has_leader && reached.get(election.base().stream) > election.committed(log)
             || view.reachable().any(|(_, report)| has_more(report))
+    }
+
+    /// Returns true if a power failure may have left the datastore ahead of the files of a replica that syncs.
+    fn is_interrupted(&self) -> bool {
+        self.syncs.is_on() && self.markers.may_be_ahead_of_log()
     }
 
     /// Returns true if the log may lack several decisions that the datastore has executed up to this one.
@@ -271,7 +276,7 @@ impl Replica {
         let nothing = Marker::default();
         let found @ Marker { applied, executed, .. } = marker.unwrap_or(&nothing);
         let (stream, checked) = (self.state.stream.origin(), self.state.applied.clone());
-        let is_interrupted = self.syncs.is_on() && self.markers.may_be_ahead_of_log();
+        let is_interrupted = self.is_interrupted();
         let mut before = applied.clone();
         let is_unlogged = applied.get(stream) == self.state.log.logged().get(stream) + 1;
         if is_unlogged {
