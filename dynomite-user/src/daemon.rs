@@ -34,6 +34,7 @@ mod passwords;
 pub(crate) mod peer_call;
 mod preflight;
 mod process;
+pub(crate) mod rdb;
 pub mod reload;
 mod removals_file;
 mod ring_file;

@@ -11,6 +11,7 @@ pub mod net;
 mod private_files;
 #[expect(clippy::disallowed_methods, reason = "shell: it asks the clock")]
 mod progress;
+mod random_text;
 #[cfg(feature = "tools")]
 #[expect(clippy::disallowed_methods, reason = "shell: it asks the clock")]
 pub mod tools;

@@ -22,6 +22,7 @@ mod join;
 mod links;
 mod load;
 mod log;
+mod log_checkpoints;
 mod log_choice;
 mod log_clients;
 mod log_convergence;

@@ -216,6 +216,13 @@ impl Cluster {
         leader.unwrap_or_default()
     }
 
+    /// Waits until every node can reload its datastore.
+    #[track_caller]
+    pub fn until_checkpoints(&self) {
+        let has_one = |member: &Member| member.node.log_figures()["checkpoint_bytes"].as_u64() > Some(0);
+        until("every node has a checkpoint", || self.members.iter().all(has_one));
+    }
+
     /// Waits until the datastores of the replicas have the same keys, values and deadlines.
     #[track_caller]
     pub fn until_equal(&self) {

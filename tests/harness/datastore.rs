@@ -176,6 +176,9 @@ impl Datastore {
                     "",
                     "--appendonly",
                     "no",
+                    // A node's first checkpoint would otherwise come five seconds after its start.
+                    "--repl-diskless-sync-delay",
+                    "0",
                     "--maxclients",
                     "20000",
                     // Clients in a separate network namespace do not come from loopback.

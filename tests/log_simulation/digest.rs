@@ -28,6 +28,7 @@ pub fn add(now: u64, node: usize, output: &Output) {
                 FileChange::Append(records) => bytes.extend(records.clone().into_vec()),
                 FileChange::Begin(segment) => bytes.extend_from_slice(&segment.start),
                 FileChange::SyncAside(_) => bytes.push(2),
+                FileChange::Checkpoint(manifest) => bytes.extend(manifest.iter().flat_map(|one| one.encode())),
                 FileChange::Sync => bytes.push(1),
                 FileChange::DeleteAll => bytes.push(0),
             }

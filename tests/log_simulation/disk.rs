@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
+use std::sync::Arc;
 
+use dynomite_log::checkpoint::Manifest;
 use dynomite_log::record::{InheritedFile, Recovered};
 use dynomite_log::{FileChange, FilePiece, Vector};
 
+use crate::datastore::Datastore;
 use crate::world::World;
 
 /// The unit in which unsynced bytes reach the disk. It is far smaller than a page, because the frames of the simulation are few.
@@ -25,12 +28,14 @@ struct File {
 }
 
 /// A sync in progress, of a shard's files up to a length of the file with this number.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Sync {
     ends_at: u64,
     shard: u64,
     end: (u64, usize),
     ticket: Option<u64>,
+    /// The disk has this manifest afterwards.
+    manifest: Option<Option<Arc<Manifest>>>,
 }
 
 #[derive(Clone, Default)]
@@ -40,13 +45,24 @@ pub struct Files {
     retired: BTreeMap<u64, Vec<File>>,
     last_number: u64,
     syncs: VecDeque<Sync>,
+    pub manifest: Option<Arc<Manifest>>,
+    pub rdb_files: BTreeMap<u64, Datastore>,
     /// The node can tell that these files were restored, or that a sync has failed.
     pub is_copy: bool,
 }
 
 impl Files {
     pub fn sync(&mut self) {
+        let manifests: Vec<_> = self.syncs.iter_mut().filter_map(|sync| sync.manifest.take()).collect();
+        manifests.into_iter().for_each(|manifest| self.set_manifest(manifest));
         self.current.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.sync_to(id, (u64::MAX, 0)));
+    }
+
+    fn set_manifest(&mut self, manifest: Option<Arc<Manifest>>) {
+        let before = std::mem::replace(&mut self.manifest, manifest).map(|one| one.file);
+        if let Some(file) = before.filter(|file| self.manifest.as_ref().is_none_or(|one| one.file != *file)) {
+            self.rdb_files.remove(&file.number);
+        }
     }
 
     fn sync_to(&mut self, shard: u64, (number, length): (u64, usize)) {
@@ -66,7 +82,7 @@ impl Files {
     fn begin_sync(&mut self, shard: u64, ticket: Option<u64>, now: u64, millis: u64) {
         let Some(file) = self.current.get(&shard).and_then(|files| files.last()) else { return };
         let ends_at = self.syncs.back().map_or(now, |last| last.ends_at.max(now)) + millis;
-        self.syncs.push_back(Sync { ends_at, shard, end: (file.number, file.bytes.len()), ticket });
+        self.syncs.push_back(Sync { ends_at, shard, end: (file.number, file.bytes.len()), ticket, manifest: None });
     }
 
     pub fn is_syncing(&self) -> bool {
@@ -200,6 +216,7 @@ impl World {
         let node = &mut self.nodes[at];
         while let Some(sync) = node.files.syncs.pop_front_if(|sync| sync.ends_at <= self.now) {
             node.files.sync_to(sync.shard, sync.end);
+            sync.manifest.into_iter().for_each(|manifest| node.files.set_manifest(manifest));
             if let Some((writer, ticket)) = node.writer.as_mut().zip(sync.ticket) {
                 writer.on_synced(sync.shard, ticket);
                 node.has_news = true;
@@ -244,6 +261,15 @@ impl World {
                 }
                 FileChange::SyncAside(ticket) => files.begin_sync(shard, Some(ticket), self.now, millis()),
                 FileChange::Sync => files.sync(),
+                FileChange::Checkpoint(manifest) => {
+                    for shard in files.current.keys().copied().collect::<Vec<_>>() {
+                        files.begin_sync(shard, None, self.now, millis());
+                    }
+                    match files.syncs.back_mut() {
+                        Some(last) => last.manifest = Some(manifest),
+                        None => files.set_manifest(manifest),
+                    }
+                }
                 FileChange::DeleteAll => _ = (files.current.remove(&shard), files.retired.remove(&shard)),
             }
             if fails {

@@ -52,6 +52,8 @@ pub enum Fault {
     PowerFailure,
     /// All hosts lose their power together, or those of one datacenter.
     Blackout,
+    /// All datastores restart together, each one empty or from an older file.
+    DatastoresRestart,
     DiskLost,
     /// A node comes back without its disk just when the leader is cut off, and all other links work again.
     Amnesia,
@@ -192,6 +194,7 @@ pub fn inject(fault: Fault, at: usize, world: &mut World) {
             node.sync_millis = node.sync_millis % SLOW_SYNC + SLOW_SYNC * world.random.u64(1..15);
         }
         Fault::Blackout => world.members().into_iter().for_each(|at| inject(Fault::PowerFailure, at, world)),
+        Fault::DatastoresRestart => world.members().into_iter().for_each(|at| inject(Fault::DatastoreEmptied, at, world)),
         Fault::FlushMarker => {
             let nodes = if world.random.bool() { at..at + 1 } else { 0..count };
             nodes.for_each(|at| match &mut world.nodes[at].memcached {
@@ -232,7 +235,10 @@ pub fn inject(fault: Fault, at: usize, world: &mut World) {
             let is_kept = matches!(fault, Fault::PowerFailure | Fault::DiskLost) && world.random.u8(..3) == 0;
             let node = &mut world.nodes[at];
             node.memcached.iter_mut().filter(|_| !is_kept).for_each(|memcached| memcached.restart(&mut world.random));
-            match node.saves.pop_back().filter(|_| matches!(fault, Fault::DatastoreRollback | Fault::PowerFailure)) {
+            // Beside checkpoints a datastore needs no persistence.
+            let has_file = fault == Fault::DatastoreRollback
+                || fault == Fault::PowerFailure && !(node.takes_checkpoints && world.random.bool());
+            match node.saves.pop_back().filter(|_| has_file) {
                 _ if is_kept => {}
                 Some(saved) => node.datastore = saved,
                 None => node.datastore = Datastore::new(world.random.u64(..)),

@@ -33,10 +33,12 @@ pub enum Feature {
     Overflow,
     /// The clock of one host at a time is minutes or a year off.
     ClockJumps,
-    /// Syncs take milliseconds, some disks become slow, and all hosts lose their power together.
+    /// Syncs take milliseconds, some disks become slow, and all hosts lose their power or all datastores restart together.
     Blackouts,
     /// About half of the nodes have `durability: relaxed`.
     Relaxed,
+    /// The datastores allow no checkpoints.
+    NoCheckpoints,
 }
 
 /// Each feature with the percentage of the seeds that have it.
@@ -61,7 +63,7 @@ const SHARES: &[(Feature, u8)] = &[
     (Feature::ClockJumps, 6),
 ];
 /// The same for the further features of seeds whose replicas can sync.
-const SHARES_WITH_SYNCS: &[(Feature, u8)] = &[(Feature::Blackouts, 20), (Feature::Relaxed, 15)];
+const SHARES_WITH_SYNCS: &[(Feature, u8)] = &[(Feature::Blackouts, 20), (Feature::Relaxed, 15), (Feature::NoCheckpoints, 10)];
 
 /// The checks of `clients` know only the loss of one host in an episode.
 const BEYOND_FIXED_KEYS: &[Feature] = &[

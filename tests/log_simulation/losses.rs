@@ -24,6 +24,10 @@ impl Lost {
     fn may_forget(self, request: &Request) -> bool {
         self.log && (!self.keeps_decisions || request.level == Level::One)
     }
+
+    fn may_take(self, request: &Request) -> bool {
+        self.data || self.may_forget(request)
+    }
 }
 
 struct Loss {
@@ -124,9 +128,10 @@ impl Losses {
         self.episodes.last_mut().expect("a loss is part of an episode").losses.push(loss);
     }
 
-    /// Returns true if any host has lost state at this time or later.
+    /// Returns true if any host has lost more than its unsynced records at this time or later.
     pub fn has_any_since(&self, since: u64) -> bool {
-        self.episodes.iter().flat_map(|episode| &episode.losses).any(|loss| loss.at >= since)
+        let losses = self.episodes.iter().flat_map(|episode| &episode.losses);
+        losses.filter(|loss| loss.lost.data || !loss.lost.keeps_decisions).any(|loss| loss.at >= since)
     }
 
     /// Returns true if a host of the last episode has gone back to older data, and has lost its log at a later time. It lacks
@@ -219,10 +224,12 @@ impl Losses {
     }
 
     fn is_lost_in(&self, episode: &Episode, request: &Request) -> bool {
-        let near = || episode.losses.iter().filter(|loss| loss.datacenter == request.datacenter);
-        let all_racks = episode.racks();
+        let near =
+            || episode.losses.iter().filter(|loss| loss.datacenter == request.datacenter && loss.lost.may_take(request));
+        let taking = episode.losses.iter().filter(|loss| loss.lost.may_take(request));
+        let all_racks = taking.map(|loss| loss.rack).collect::<BTreeSet<_>>().len();
         let loses_data = episode.losses.iter().any(|loss| loss.lost.data);
-        if episode.racks_without(|_| true) == self.racks.len() && loses_data {
+        if episode.racks_without(|lost| lost.may_take(request)) == self.racks.len() && loses_data {
             return true;
         }
         // A datastore that loses its data gets them back from its log and one complete replica.

@@ -15,6 +15,8 @@
 #[cfg(test)]
 mod bandwidth;
 mod cache;
+#[cfg(test)]
+mod checkpoints;
 mod clients;
 #[cfg(test)]
 mod clocks;

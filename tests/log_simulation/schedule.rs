@@ -262,6 +262,13 @@ impl Run {
             struck.retain(|one| !is_local || datacenter_of(*one) == datacenter_of(at));
             return struck.into_iter().for_each(|at| self.inject(Fault::PowerFailure, at, settled));
         }
+        if fault == Fault::DatastoresRestart {
+            for at in self.world.members() {
+                let fault = if self.random.bool() { Fault::DatastoreEmptied } else { Fault::DatastoreRollback };
+                self.inject(fault, at, settled);
+            }
+            return;
+        }
         let world = &mut self.world;
         let Place { datacenter, rack, .. } = world.nodes[at].place;
         let has_one_rack =
@@ -276,7 +283,12 @@ impl Run {
         if let Some(lost) = loss {
             let node = &world.nodes[at];
             let keeps_decisions = fault == Fault::PowerFailure && !node.loses_files && node.files.are_durable();
-            self.losses.record(at, Lost { keeps_decisions, ..lost }, world);
+            // A disk with a checkpoint makes the datastore again.
+            let is_restart = matches!(fault, Fault::PowerFailure | Fault::DatastoreEmptied | Fault::DatastoreRollback);
+            let data = lost.data && !(is_restart && !node.loses_files && node.has_checkpoint());
+            if lost.log || data {
+                self.losses.record(at, Lost { data, keeps_decisions, ..lost }, world);
+            }
             self.timeline.on_loss(at);
             self.clients.iter_mut().filter(|_| lost.log).for_each(|clients| clients.excuse_since(settled, datacenter));
         }

@@ -1,6 +1,7 @@
 //! The nodes with their datastores and files. It does for each writer what the daemon's thread does.
 
 mod alarms;
+mod checkpointer;
 mod node;
 mod settled;
 
@@ -132,7 +133,7 @@ impl World {
         if self.nodes[at].writer.is_some() || self.nodes[at].place.tokens.is_empty() {
             return;
         }
-        let disk = self.disk_factor * self.bytes_max as u64;
+        let (disk, room) = (self.disk_factor * self.bytes_max as u64, self.nodes[at].room.unwrap_or(u64::MAX));
         let (protocol, databases) = match self.nodes[at].memcached {
             Some(_) => (Protocol::Memcache, Databases { first: 0, count: 1 }),
             None => (Protocol::Resp, Databases::default()),
@@ -140,8 +141,9 @@ impl World {
         let settings = Settings {
             protocol,
             databases,
-            limits: Limits { memory: self.bytes_max, disk, replies: usize::MAX, calls: self.call_bytes_max },
+            limits: Limits { memory: self.bytes_max, disk, room, replies: usize::MAX, calls: self.call_bytes_max },
             boot: self.nodes[at].boot.to_string(),
+            takes_checkpoints: self.nodes[at].takes_checkpoints,
             syncs: !self.nodes[at].is_relaxed,
             ..settings()
         };
@@ -160,6 +162,7 @@ impl World {
     /// Ends a process. Its peers notice that at once, unless its host has failed.
     pub fn kill(&mut self, at: usize, is_noticed: bool) {
         let node = &mut self.nodes[at];
+        node.had_checkpoint = node.has_checkpoint();
         (node.writer, node.worker, node.place.moves, node.place.leaves) = (None, None, None, false);
         if node.loses_files {
             self.lose_files(at, false);
@@ -323,7 +326,10 @@ impl World {
         let node = &mut self.nodes[at];
         let Some(writer) = &mut node.writer else { return };
         if !writer.is_open() && !node.is_disk_full {
-            writer.open(node.files.read(node.boot));
+            let files = node.files.read(node.boot);
+            node.checkpointer = Default::default();
+            writer.set_checkpoint(node.files.manifest.as_deref().cloned());
+            writer.open(files);
             node.has_news = true;
         }
         let started = node.busy.map(|_| Instant::now());
@@ -337,6 +343,7 @@ impl World {
             (node.from_datastore, node.has_news) = (rest, true);
         }
         self.end_syncs(at);
+        self.run_checkpointer(at);
         self.run_listing(at);
         self.receive(at);
         self.follow_ring(at);
@@ -379,6 +386,7 @@ impl World {
             node.file_bytes_read += bytes.len();
             node.writer.iter_mut().for_each(|writer| writer.on_file_piece(shard, piece, bytes));
         }
+        node.checkpointer.orders.extend(output.checkpoint);
         if output.lists_keys {
             node.listing = Some(Listing::default());
         }

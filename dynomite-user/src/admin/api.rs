@@ -218,6 +218,8 @@ documents! {
         lost_in_conflicts: bool,
         /// The node confirms only the writes that its disk has. `disk_slow`: a sync takes over half a second.
         synced: bool, disk_slow: bool,
+        /// The size of the node's checkpoint, or 0 without one. The text says why the last checkpoint or reload has failed.
+        checkpoint_bytes: u64, checkpoint_trouble: Option<String>, reloading: bool,
         /// How much of their room the entries take that another replica lacks, and whether some of them are dropped.
         backlog_percent: u64, overflowed: bool,
         rebuilding: bool, state_code: LogCode, full: bool,

@@ -294,6 +294,17 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
             let finding = "a sync of its log takes over half a second, so quorum writes may wait for that disk";
             found.warning(address, finding, "look for other load on the disk of state_directory, or replace that disk");
         }
+        if let Some(why) = &log.checkpoint_trouble {
+            if log.reloading {
+                let action = "remove the cause; if no node can reload, `dynomite admin resolve` at each one gives up its checkpoint";
+                found.problem(address, why, action);
+            } else if log.checkpoint_bytes > 0 {
+                found.warning(address, why, "remove the cause, before the files of the log fill half of their disk");
+            } else {
+                let finding = format!("{why}; so its keys survive a restart of all datastores only as far as those save them");
+                found.warning(address, finding, "remove the cause, or give the datastore an AOF");
+            }
+        }
         if log.keys_refused > 0 {
             let finding = format!("its datastore refuses {} keys", log.keys_refused);
             found.problem(address, finding, "read the node's log, and upgrade that datastore or delete the keys");

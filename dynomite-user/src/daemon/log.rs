@@ -1,11 +1,13 @@
 //! Gives `dynomite_mode`, which decides how the node replicates, its thread, the log's files and the writer's thread.
 
+mod checkpoints;
 pub mod lone_note;
 mod metrics;
 pub mod misplaced;
 mod node;
 mod own_calls;
 pub mod own_keys;
+mod reloads;
 pub mod resolution;
 mod saved_scripts;
 mod shown;
@@ -95,7 +97,7 @@ fn limits(config: &Config) -> Limits {
     let defaults = ByteLimits::of_budget(config.memory_budget());
     let (replies, calls) = (config.byte_limits().reply.max(defaults.reply), defaults.request);
     // The files have all that the memory has.
-    Limits { memory: memory.min(disk.try_into().unwrap_or(usize::MAX)), disk, replies, calls }
+    Limits { memory: memory.min(disk.try_into().unwrap_or(usize::MAX)), disk, room: u64::MAX, replies, calls }
 }
 
 impl Cluster {
@@ -121,6 +123,7 @@ impl ModeEnvironment for Cluster {
             limits: self.log_limits(),
             keys_per_second: config.heal_keys_per_second.unwrap_or(Settings::default().keys_per_second),
             adopts_keys: config.replication == Replication::Log,
+            takes_checkpoints: !self.has_memcached(),
             syncs: config.durability == Durability::Sync,
             ..Settings::default()
         }

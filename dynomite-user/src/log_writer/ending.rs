@@ -56,6 +56,7 @@ impl Thread {
                 self.perform(output);
                 // The next process must not meet a file that this one is about to rename.
                 self.files.take().into_iter().for_each(|files| _ = files.sync());
+                self.checkpointer = None;
                 self.lose_datastore();
                 self.links.close_all(&mut self.writer);
                 self.writer.take_place(None);

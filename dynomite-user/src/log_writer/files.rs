@@ -8,13 +8,14 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use dynomite_log::checkpoint::Manifest;
 use dynomite_log::record::{InheritedFile, Recovered, Segment};
 use dynomite_log::{FileChange, FilePiece, Vector};
 
-use super::original;
 use super::paths::{Ending, directory_of, numbers_in};
 use super::pipe::write_chain;
 use super::syncer::{OnSynced, Order, Syncer, name_file};
+use super::{manifest, original};
 use crate::private_files;
 
 /// A log is opened only if so much can be written and synced.
@@ -26,6 +27,7 @@ pub struct Files {
     _lock: File,
     shards: BTreeMap<u64, ShardFiles>,
     syncer: Syncer,
+    manifest: Option<Arc<Manifest>>,
     has_new_tag: bool,
     room: u64,
 }
@@ -107,6 +109,7 @@ impl Files {
         for shard in numbers_in(directory, |name| u64::from_str_radix(name.strip_suffix(".deleted")?, 16).ok())? {
             let _ = fs::remove_dir_all(directory_of(directory, shard).with_extension("deleted"));
         }
+        let manifest = manifest::open(directory)?.map(Arc::new);
         let room = private_files::create(directory.join("new"))
             .and_then(|mut file| file.write_all(&vec![0; ROOM_BYTES]).and_then(|()| file.sync_data()));
         fs::remove_file(directory.join("new")).and(room)?;
@@ -129,11 +132,16 @@ impl Files {
                 _lock: lock,
                 shards,
                 syncer: Syncer::start(directory, on_synced)?,
+                manifest,
                 has_new_tag: false,
                 room: room_for(directory).unwrap_or(u64::MAX),
             },
             contents,
         ))
+    }
+
+    pub fn manifest(&self) -> Option<&Manifest> {
+        self.manifest.as_deref()
     }
 
     /// Returns how large the files may become without endangering their file system.
@@ -203,6 +211,12 @@ impl Files {
             }
             FileChange::Sync => self.sync(),
             FileChange::DeleteAll => self.delete(shard),
+            FileChange::Checkpoint(next) => {
+                let before = std::mem::replace(&mut self.manifest, next.clone()).map(|one| one.file.number);
+                let needless = before.filter(|number| next.as_ref().is_none_or(|one| one.file.number != *number));
+                self.syncer.send(Order::Checkpoint(next, needless));
+                Ok(())
+            }
         }
     }
 

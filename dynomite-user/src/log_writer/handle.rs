@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use dynomite_base::{Clock, Stats, lock};
 use dynomite_log::call::{Caller, Failure, Outcome, Submission};
+use dynomite_log::checkpoint::{Answer, Order};
 use dynomite_log::{
     Limits, NodeFacts, NodeId, Observation, OpenBatches, Remainder, Ring, Settings, Status, Vector, Writer,
 };
@@ -54,6 +55,16 @@ pub trait Surroundings: Send {
     /// When this returns, no client is told of these batches before a later call leaves them out.
     fn show_open_batches(&self, open: OpenBatches, has_rollback: bool);
     fn show(&mut self, status: Status);
+    /// Returns `None` for a datastore that has no checkpoints.
+    fn start_checkpointer(&self) -> Option<Checkpointer>;
+}
+
+/// The way to the thread that performs `Output::checkpoint`. That thread gives up its work when this value is dropped.
+pub struct Checkpointer {
+    pub orders: Sender<Order>,
+    pub answers: Receiver<Answer>,
+    /// The thread has a weak reference.
+    pub _is_wanted: Arc<()>,
 }
 
 pub enum Command {

@@ -8,6 +8,7 @@ mod files;
 mod handle;
 mod links;
 mod listing;
+mod manifest;
 mod original;
 mod paths;
 mod pipe;
@@ -32,8 +33,9 @@ use tokio::sync::oneshot;
 
 use alarms::AlarmTimers;
 use files::Files;
-pub use handle::{Command, Inbox, Options, Prepared, Surroundings, prepare};
+pub use handle::{Checkpointer, Command, Inbox, Options, Prepared, Surroundings, prepare};
 use links::{FIRST_TOKEN, Links};
+pub use manifest::rdb_path;
 use pipe::Pipe;
 use station::Station;
 
@@ -99,6 +101,8 @@ struct Thread {
     /// A socket with the node's name. The kernel frees it when the process dies.
     claim: Option<UnixDatagram>,
     files: Option<Files>,
+    /// It exists while the node has the files, unless the datastore is memcached.
+    checkpointer: Option<Checkpointer>,
     /// After a failure another thread opens the files, because the disk may hang.
     opening: Option<Receiver<Opened>>,
     opens_at: Moment,
@@ -142,6 +146,7 @@ impl Thread {
             tracked: VecDeque::new(),
             claim: None,
             files: None,
+            checkpointer: None,
             opening: None,
             opens_at: Moment(0),
             maintains_at: Moment(0),
@@ -313,7 +318,8 @@ impl Thread {
         let (limits, room) = (self.surroundings.limits(), self.files.as_ref().map_or(u64::MAX, Files::room));
         // The files have all entries of the memory, so a small disk limits both.
         let memory = limits.memory.min(room.max(ROOM_BYTES_MIN) as usize);
-        self.writer.set_limits(Limits { disk: limits.disk.min(room), memory, ..limits });
+        self.writer.set_limits(Limits { disk: limits.disk.min(room), room: room.max(ROOM_BYTES_MIN), memory, ..limits });
+        self.follow_checkpoints();
         self.writer.set_willing(self.surroundings.is_willing());
         self.writer.set_facts(self.surroundings.facts());
         self.writer.set_predecessor(self.surroundings.has_predecessor());
@@ -326,6 +332,12 @@ impl Thread {
         dynomite_base::heap::let_shrink();
         self.links.count(&self.options.stats);
         self.surroundings.show(self.writer.status());
+    }
+
+    fn follow_checkpoints(&mut self) {
+        while let Some(answer) = self.checkpointer.as_ref().and_then(|one| one.answers.try_recv().ok()) {
+            self.writer.on_checkpoint_answer(answer);
+        }
     }
 
     fn open(&mut self) {
@@ -347,6 +359,8 @@ impl Thread {
         self.look_at_clock();
         match opened {
             Ok((files, recovered)) => {
+                self.writer.set_checkpoint(files.manifest().cloned());
+                self.checkpointer = self.surroundings.start_checkpointer();
                 self.files = Some(files);
                 self.writer.open(recovered);
                 if !std::mem::take(&mut self.last_error).is_empty() {
@@ -367,6 +381,7 @@ impl Thread {
             );
         }
         (self.files, self.last_error, self.opens_at) = (None, text, self.now + REOPEN);
+        self.checkpointer = None;
         self.abandon_open_batches();
         self.writer.on_disk_failed(discarded);
         self.lose_datastore();
@@ -404,6 +419,9 @@ impl Thread {
     #[cold]
     fn read_files(&mut self, output: &mut Output) {
         output.files.clear();
+        for order in output.checkpoint.drain(..) {
+            self.checkpointer.iter().zip([order]).for_each(|(checkpointer, order)| _ = checkpointer.orders.send(order));
+        }
         let (older_files, pieces) = (output.older_files.drain(..), output.pieces.drain(..));
         let Some(files) = &self.files else { return };
         for (shard, count) in older_files {

@@ -9,8 +9,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-use super::original;
+use dynomite_log::checkpoint::Manifest;
+
 use super::paths::{Ending, directory_of};
+use super::{manifest, original};
 
 /// The files of a relaxed replica are synced so often, and a deleted file is noticed within this time.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -37,6 +39,8 @@ pub enum Order {
         shard: u64,
         directory: PathBuf,
     },
+    /// Sync the files of all shards, store the manifest, and delete the RDB file with this number.
+    Checkpoint(Option<Arc<Manifest>>, Option<u64>),
 }
 
 pub struct Syncer {
@@ -105,6 +109,11 @@ fn sync_until_closed(directory: &Path, orders: &Receiver<Order>, on_synced: &OnS
                 // Another shard may have inherited the file.
                 current.remove(&shard).map_or(Ok(()), |file| file.sync_data())?;
                 delete_aside(vec![directory]);
+            }
+            Ok(Order::Checkpoint(next, needless)) => {
+                current.values().try_for_each(|file| file.sync_data())?;
+                manifest::store(directory, next.as_deref())?;
+                delete_aside(needless.into_iter().map(|number| manifest::rdb_path(directory, number)).collect());
             }
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return current.values().try_for_each(|file| file.sync_data()),

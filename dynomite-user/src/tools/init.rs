@@ -15,7 +15,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use dynomite_base::hex;
 use dynomite_cluster::seeds::list;
 
 use self::plan::{Bind, Datastore, EVICTION, FORMAT, Plan, PlannedNode, Start, Workload};
@@ -24,6 +23,7 @@ use super::say;
 use crate::admin::status;
 use crate::daemon::{members, state_file};
 use crate::{config, private_files};
+use crate::random_text::random_hex;
 
 #[derive(clap::Args, Clone, Debug, PartialEq, Eq)]
 pub struct Args {
@@ -312,12 +312,6 @@ fn new_plan(args: &Args, root: &Path) -> anyhow::Result<Plan> {
         options: memcached.into_iter().collect(),
         ..Plan::default()
     })
-}
-
-fn random_hex<const BYTES: usize>() -> io::Result<String> {
-    let mut bytes = [0; BYTES];
-    io::Read::read_exact(&mut fs::File::open("/dev/urandom")?, &mut bytes)?;
-    Ok(hex(&bytes))
 }
 
 pub(super) fn joined(problems: Vec<config::Problem>) -> anyhow::Error {

@@ -1,4 +1,5 @@
-//! Power failures of all hosts, on a disk that drops the blocks which were not synced. These tests need root.
+//! Power failures of all hosts, on a disk that drops the blocks which were not synced. The datastores have no persistence. These
+//! tests need root.
 
 use std::fs;
 use std::path::PathBuf;
@@ -74,9 +75,9 @@ fn count(mut client: Client) -> i64 {
 /// With `has_absent`, one host returns only after the check.
 fn lost_in_cuts(durability: &str, cuts: usize, has_absent: impl Fn(usize) -> bool) -> Option<i64> {
     let mut disk = Disk::new()?;
-    let shape = at_quorum(Shape::log(1, 3, 1)).datastore_options(&["--save", "1", "1"]);
-    // Small files let many cuts meet the start of a file.
-    let shape = shape.line(&format!("durability: {durability}")).line("log_bytes_max: 1mb");
+    let shape = at_quorum(Shape::log(1, 3, 1)).line(&format!("durability: {durability}"));
+    // Small files let many cuts meet the start of a file, or a checkpoint.
+    let shape = shape.line("log_bytes_max: 1mb").line("log_disk_bytes_max: 1mb");
     let mut cluster = Cluster::start(shape.line(&format!("state_directory: {}", disk.path("state").display())))?;
     let (mut lost, mut random) = (0, Random::from_seed(random::seed()));
     let program = daemon_in(&disk.path("boot"));
@@ -85,11 +86,6 @@ fn lost_in_cuts(durability: &str, cuts: usize, has_absent: impl Fn(usize) -> boo
     }
     for cut in 0..cuts {
         cluster.until_led();
-        for member in &cluster.members {
-            // A replay needs a save that is newer than the last copied key.
-            let mut datastore = member.datastore.as_ref().unwrap().client();
-            until("the datastore saves", || datastore.ask("SAVE") == Value::ok());
-        }
         let clients = [0, 1, 2].map(|at| cluster.client(at));
         let acknowledged = std::thread::scope(|scope| {
             let counters = clients.map(|client| scope.spawn(|| count(client)));
@@ -100,6 +96,14 @@ fn lost_in_cuts(durability: &str, cuts: usize, has_absent: impl Fn(usize) -> boo
         });
         cluster.members.iter_mut().for_each(|member| member.datastore.as_mut().unwrap().restart());
         disk.cut_power();
+        // Every third time the power fails again, while the datastores are reloaded.
+        if cut % 3 == 2 {
+            cluster.members.iter_mut().for_each(|member| member.node.launch());
+            until("a reload has begun", || cluster.members.iter().any(|one| one.node.log_figures()["reloading"] == 1 || one.node.log_figures()["reloads"] == 1));
+            cluster.members.iter_mut().for_each(|member| member.node.kill());
+            cluster.members.iter_mut().for_each(|member| member.datastore.as_mut().unwrap().restart());
+            disk.cut_power();
+        }
         let absent = has_absent(cut).then_some(1 + cut / 2 % 2);
         (0..3).filter(|at| Some(*at) != absent).for_each(|at| cluster.members[at].node.launch());
         let (node, mut found) = (&cluster.members[0].node, None);

@@ -23,12 +23,13 @@ use std::ops::AddAssign;
 use std::rc::Rc;
 use std::sync::OnceLock;
 
+use dynomite_log::checkpoint::{FAR, Revival};
 use dynomite_protocol::resp::arguments::Arguments;
 use dynomite_protocol::resp::commands::find;
 use dynomite_protocol::resp::scan::ReplyScanner;
 use dynomite_protocol::resp::script_digest::Sha;
 use dynomite_protocol::resp::{encode, facts, transaction};
-use dynomite_protocol::{Request, Scanned};
+use dynomite_protocol::{Database, Request, Scanned};
 
 pub use inspect::texts;
 use keyspace::Keyspace;
@@ -104,6 +105,8 @@ pub struct Datastore {
     pub limits: Limits,
     /// It refuses writes, as after a failure of its disk.
     pub is_refusing: bool,
+    /// It is a replica, so it refuses writes, and its keys do not expire.
+    pub is_replica: bool,
     /// It is at its memory limit, and can evict nothing.
     pub is_full: bool,
     /// The bytes that INFO shows as used.
@@ -167,6 +170,7 @@ impl Datastore {
         let (databases, scripts, millis, work, seen_at, policy, is_refusing, is_full) = Default::default();
         Datastore {
             used_memory: 0,
+            is_replica: false,
             databases,
             scripts,
             millis,
@@ -188,7 +192,25 @@ impl Datastore {
 
     /// Returns the datastore as a restart would find it: with its keys, and without its scripts.
     pub fn save(&self) -> Datastore {
-        Datastore { scripts: BTreeMap::new(), flushdb_calls: 0, flushall_calls: 0, ..self.clone() }
+        Datastore { scripts: BTreeMap::new(), flushdb_calls: 0, flushall_calls: 0, is_replica: false, ..self.clone() }
+    }
+
+    /// It has become a replica, and drops its keys.
+    pub fn begin_to_load(&mut self) {
+        (self.databases, self.is_replica) = (Datastore::new(self.millis).databases, true);
+    }
+
+    /// It gets the keys of a file from its master, also those that have expired since.
+    pub fn load_file(&mut self, file: &Datastore) {
+        (self.databases, self.millis) = (file.databases.clone(), file.millis);
+    }
+
+    pub fn revive(&mut self, Revival { key, deadline, .. }: &Revival) {
+        let ((database, key), millis) = (Database::of_name(key), self.millis);
+        let keyspace = self.keyspace(database.number().into());
+        if keyspace.deadline(key, millis) == Some(Some(*deadline)) {
+            _ = keyspace.run(b"PEXPIREAT", &[b"PEXPIREAT", key, FAR.to_string().as_bytes()], millis, &mut Vec::new());
+        }
     }
 
     /// Executes the bytes of one write to a new connection, and returns the replies.
@@ -223,6 +245,10 @@ impl Datastore {
                     is_aborted = queued.is_some();
                     encode::error(OUT_OF_MEMORY, &mut out);
                 }
+                (b"SET" | b"HSET", Some(_)) if self.is_replica => {
+                    is_aborted = true;
+                    encode::error("READONLY You can't write against a read only replica.", &mut out);
+                }
                 (b"SET" | b"HSET", Some(_)) if self.is_refusing => {
                     is_aborted = true;
                     encode::error(DISK_FULL, &mut out);
@@ -239,6 +265,9 @@ impl Datastore {
 
     /// A key whose deadline has passed stays away if the clock goes back later.
     pub fn set_clock(&mut self, millis: u64) {
+        if self.is_replica {
+            return;
+        }
         if millis < self.millis {
             self.databases.iter_mut().for_each(|keyspace| Rc::make_mut(keyspace).set_clock_back(self.millis, millis));
         }
@@ -327,6 +356,9 @@ impl Datastore {
             }
             return info
                 + &self.unreclaimed.map_or(String::new(), |count| format!("db0:keys={count},expires={count}\r\n"));
+        }
+        if is(section, "replication") {
+            return format!("role:{}\r\n", if self.is_replica { "slave" } else { "master" });
         }
         if is(section, "stats") {
             return format!("evicted_keys:{}\r\n", self.evicted);

@@ -28,7 +28,7 @@ const FEATURE_FAULTS: &[(Feature, &[Fault])] = &[
     (Feature::NoVolume, &[Fault::Kill, Fault::Kill, Fault::Stop]),
     (Feature::Flushes, &[Fault::FlushKeys, Fault::FlushMarker]),
     (Feature::ClockJumps, &[Fault::ClockJump, Fault::ClockJump]),
-    (Feature::Blackouts, &[Fault::Blackout, Fault::Blackout, Fault::SlowDisk]),
+    (Feature::Blackouts, &[Fault::Blackout, Fault::Blackout, Fault::DatastoresRestart, Fault::SlowDisk]),
     (
         Feature::Snapshots,
         &[Fault::Restore(Restored::Host), Fault::Restore(Restored::Files), Fault::Restore(Restored::Datastore)],
@@ -95,7 +95,7 @@ pub fn play(seed: u64, focus: Focus<'_>) -> Verdict {
         features,
         world,
     };
-    run.equip();
+    run.equip(seed & WITH_SYNCS != 0 && !is_cache && !features.has(Feature::NoCheckpoints));
     let mut verdict = match run.play(&kinds) {
         Ok(()) if is_cache => cache::judge(&mut run),
         Ok(()) => verdict::judge(&mut run),
@@ -107,7 +107,7 @@ pub fn play(seed: u64, focus: Focus<'_>) -> Verdict {
 
 impl Run {
     /// Gives the nodes what the features ask for.
-    fn equip(&mut self) {
+    fn equip(&mut self, takes_checkpoints: bool) {
         let (world, has) = (&mut self.world, |feature| self.features.has(feature));
         // 100 Mbit/s carry a large value to all replicas within a second, and 10 Mbit/s carry the small ones.
         let bandwidth = if has(Feature::LargeValues) || has(Feature::Overflow) { 12_500_000 } else { 1_250_000 };
@@ -117,6 +117,9 @@ impl Run {
             node.policy = if has(Feature::Eviction) { Policy::AllKeys } else { Policy::NoEviction };
             node.sync_millis = if has(Feature::Blackouts) { self.random.u64(..12) } else { 0 };
             node.is_relaxed = has(Feature::Relaxed) && self.random.bool();
+            if takes_checkpoints {
+                (node.takes_checkpoints, node.checkpoint_period) = (true, [0, 1000, 4000][self.random.usize(..3)]);
+            }
             if has(Feature::SlowDatastores) {
                 node.slowness = Slowness { micros_per_command: self.random.u64(..200), nanos_per_byte: 2 };
             }
@@ -129,7 +132,7 @@ impl Run {
         if has(Feature::Overflow) {
             (world.bytes_max, world.disk_factor) = (128 << 10, [1, 1, 4, 1000][self.random.usize(..4)]);
         }
-        if [Feature::Overflow, Feature::LargeValues, Feature::Relaxed].into_iter().any(has) {
+        if takes_checkpoints || [Feature::Overflow, Feature::LargeValues, Feature::Relaxed].into_iter().any(has) {
             for at in world.members() {
                 world.kill(at, true);
                 world.start(at);

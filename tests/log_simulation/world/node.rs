@@ -6,6 +6,7 @@ use std::time::Duration;
 use dynomite_log::{Version, Writer};
 
 use super::alarms::AlarmTimers;
+use super::checkpointer::Checkpointer;
 use crate::cache::Listing;
 use crate::datastore::{Datastore, Policy, Work};
 use crate::disk::Files;
@@ -62,6 +63,18 @@ pub struct Node {
     pub sync_millis: u64,
     /// The option `durability` is `relaxed`.
     pub is_relaxed: bool,
+    /// Its datastore allows checkpoints, which the node also takes once in so many milliseconds unless that is 0.
+    pub takes_checkpoints: bool,
+    pub checkpoint_period: u64,
+    pub checkpointer: Checkpointer,
+    /// The datastore needs so much longer for the file of a checkpoint.
+    pub checkpoint_millis: u64,
+    pub refuses_checkpoints: bool,
+    pub refuses_reloads: bool,
+    /// `has_checkpoint` at the end of its last process.
+    pub(super) had_checkpoint: bool,
+    /// `Limits::room`.
+    pub room: Option<u64>,
     pub is_stopping: bool,
     /// Its files are gone after the stop.
     pub forgets: bool,
@@ -97,6 +110,13 @@ pub struct Node {
 }
 
 impl Node {
+    /// Returns true if its disk can make its whole datastore again.
+    pub fn has_checkpoint(&self) -> bool {
+        let open = self.writer.as_ref().filter(|writer| writer.is_open());
+        let has_all = open.map_or(self.had_checkpoint, |writer| writer.status().checkpoint.bytes.is_some());
+        has_all && self.files.manifest.is_some()
+    }
+
     pub fn is_datastore_busy(&self, now: u64) -> bool {
         self.works_until / 1000 > now
     }

@@ -42,6 +42,7 @@ impl Disk {
             }
             FileChange::Begin(segment) => shards.entry(shard).or_default().push(segment.start),
             FileChange::Sync | FileChange::SyncAside(_) => {}
+            FileChange::Checkpoint(_) => unreachable!("these writers take no checkpoints"),
             FileChange::DeleteAll => _ = shards.remove(&shard),
         }
     }

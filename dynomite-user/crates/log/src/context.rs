@@ -25,6 +25,7 @@ use crate::datastore::redis::recorder::Recorder;
 use crate::datastore::redis::waiters::Waiters;
 use crate::datastore::redis::watches::Watches;
 use crate::model::call::{Caller, Outcome};
+use crate::model::checkpoint::Revival;
 use crate::model::position::{NodeId, Vector};
 use crate::model::settings::{Names, Settings};
 use crate::storage::record::{FilePiece, Frame, Record, Segment};
@@ -42,6 +43,7 @@ pub struct ShardOutput {
     /// The ticket of a sync that begins behind the records and that file.
     pub sync: Option<u64>,
     pub pieces: Vec<FilePiece>,
+    pub revivals: Vec<Revival>,
     pub closes_datastore: bool,
     /// The datastore has got writes that may not count.
     pub has_rollback: bool,

@@ -1,6 +1,7 @@
 //! The values of which the log consists: positions, entries with their effects, calls, markers and settings.
 
 pub mod call;
+pub mod checkpoint;
 pub mod clocks;
 pub mod effect;
 pub mod entry;

@@ -11,9 +11,9 @@
 //! | `execute` | `Executor`: the calls of a batch; `HeldReplies`: the replies that wait for a majority |
 //! | `redis`, `cache` | the calls for Redis, and those for memcached |
 //! | `streams`, `bridge` | receives and serves entries, or skips those that exist only as keys |
-//! | `retention` | saves and syncs the state, drops entries, and gets them back from the files |
+//! | `retention` | saves and syncs the state, keeps a checkpoint, drops entries, and gets them back from the files |
 //! | `audit` | `Audit`: notices a Redis that has kept its marker and lost most of its keys |
-//! | `lifecycle` | the start, the search for a source, a rebuild, and the end |
+//! | `lifecycle` | the start, a reload, the search for a source, a rebuild, and the end |
 //! | `service` | says how well the replica can serve |
 
 mod apply;
@@ -41,10 +41,13 @@ use self::batches::pace::Pace;
 use self::batches::session::Session;
 use self::execute::Executor;
 use self::execute::held::HeldReplies;
+use self::lifecycle::reload::Reload;
 use self::lifecycle::retirement::Retirement;
+use self::lifecycle::search::Search;
+use self::retention::checkpoints::Checkpoints;
 use self::retention::files::Files;
 use self::retention::syncs::Syncs;
-use self::retention::truncation::Checkpoint;
+use self::retention::truncation::Stability;
 use self::streams::backlog::Backlog;
 use crate::consensus::election::Election;
 use crate::context::Context;
@@ -55,6 +58,7 @@ use crate::model::entry::Voter;
 use crate::model::history::Span;
 use crate::model::position::{NodeId, Origin, Vector};
 use crate::repair::Repair;
+use crate::repair::key::Facts;
 use crate::repair::queue::Exit;
 use crate::state::ReplicaState;
 use crate::state::identity::Rivals;
@@ -83,13 +87,17 @@ pub struct Replica {
     backlog: Backlog,
     delivery: Delivery,
     unconfirmed: UnconfirmedWrites,
-    checkpoints: VecDeque<Checkpoint>,
+    stabilities: VecDeque<Stability>,
     files: Files,
     syncs: Syncs,
+    checkpoints: Checkpoints,
+    reload: Reload,
 
     window: Window,
     recall: Recall,
     replay: Replay,
+    /// The datastore gets no entry before its end.
+    search: Option<Box<Search>>,
     listing: Option<Listing>,
     /// The next batch has no entries, because they would keep a transaction waiting: see `redis::watching`.
     holds_entries: bool,
@@ -120,6 +128,10 @@ impl Replica {
 
     pub fn copy_from(&mut self, source: NodeId, key: &[u8], cx: &mut Context) {
         self.repair.copy_from(source, key, cx);
+        // No replay would find the difference that a comparison has found.
+        if self.checkpoints.has_one() {
+            self.repair.queue.learn(key, Facts::WRITTEN, true);
+        }
     }
 
     pub fn election(&self) -> &Election {
@@ -222,7 +234,9 @@ impl Replica {
         self.report_suspects(cx);
         self.accept_arrivals(cx);
         self.continue_fetch(cx);
+        self.review_candidate(cx);
         self.advance_audit(cx);
+        self.review_reload(cx);
         let fitness = self.fitness(cx);
         if !cx.members.is_replica(cx.id) {
             self.state.election.step_down("it is no member");
@@ -241,6 +255,7 @@ impl Replica {
         }
         self.confirm(cx);
         self.session.give_up_decisions(self.state.election.led_term(), cx);
+        self.end_search_if_due(cx);
         self.reduce_if_due(cx);
         self.continue_rebuild(cx);
         let is_restoring = self.session.flight().is_some_and(|flight| flight.has_copies);
@@ -265,7 +280,11 @@ impl Replica {
         self.state.election.review_succession(&self.state.log, cx);
         self.executor.marks.mark_position(&self.state.log, cx);
         self.truncate(cx);
-        self.repair.settle(&self.state, self.streams.is_catching_up(), cx);
+        if self.may_reload(cx) && self.repair.has_lost_extension(&self.state, cx) {
+            self.ask_for_reload("keys have expired in every datastore before the log could extend them", cx);
+        } else if self.reload_obstacle(cx).is_none() && !self.is_searching() {
+            self.repair.settle(&self.state, self.streams.is_catching_up(), cx);
+        }
         self.repair.forget_attempts(cx.now);
         self.repair.losses.report_found(&self.state, cx);
         if self.state.phase.is_whole()

@@ -7,6 +7,7 @@
 //! | `calls`, `scatter` | passes each call to its shards, and joins their answers |
 //! | `censuses` | counts the replicas that have a client's writes |
 //! | `links`, `datastore`, `memcached` | passes messages and replies to their shards |
+//! | `checkpoints` | takes a checkpoint of the datastore, and reloads the datastore from it |
 //! | `flush` | empties a database for all shards at once |
 //! | `versions` | announces the version of the log's forms, and follows that of the cluster |
 //! | `lifecycle`, `ending` | stops, moves, and gives up the log |
@@ -23,6 +24,7 @@
 mod calls;
 pub mod census;
 mod censuses;
+mod checkpoints;
 mod datastore;
 mod ending;
 mod flush;
@@ -52,6 +54,7 @@ use crate::context::Context;
 use crate::context::observation::Observation;
 use crate::context::status::{Impairment, Obstacle, Status};
 use crate::datastore::memcached::Driver;
+use crate::model::checkpoint::Order;
 use crate::model::fault::NodeFacts;
 use crate::model::members::Ring;
 use crate::model::position::NodeId;
@@ -78,6 +81,7 @@ pub struct Writer {
     last_merge: u64,
     calls: calls::Calls,
     censuses: Vec<censuses::OpenCensus>,
+    checkpoints: checkpoints::Checkpoints,
     links: links::Links,
     versions: Negotiation,
     datastore: datastore::Datastore,
@@ -102,6 +106,7 @@ impl Writer {
             last_merge: 0,
             calls,
             censuses,
+            checkpoints: Default::default(),
             links,
             versions,
             datastore,
@@ -325,6 +330,9 @@ impl Writer {
         if self.merge.is_some() {
             self.advance_merge();
         }
+        if has_reviewed {
+            self.advance_checkpoints();
+        }
         self.ask_for_positions();
         self.send_to_memcached();
         self.tell_ending();
@@ -368,6 +376,9 @@ impl Writer {
             self.out.pieces.extend(out.pieces.drain(..).map(|piece| (id, piece)));
         }
         self.out.files.extend(out.sync.take().map(|ticket| (id, FileChange::SyncAside(ticket))));
+        if !out.revivals.is_empty() {
+            self.out.checkpoint.push(Order::Revive(std::mem::take(&mut out.revivals)));
+        }
         self.out.closes_datastore |= std::mem::take(&mut out.closes_datastore);
         self.rollbacks += u64::from(std::mem::take(&mut out.has_rollback));
         self.datastore.send(Sender::Shard(id), &mut out.to_datastore, self.memcached.as_deref_mut(), &mut self.out);
@@ -427,6 +438,7 @@ impl Writer {
         status.bytes = self.replicas().map(|(replica, _)| replica.state().log.memory()).sum();
         status.has_only_first_database =
             self.cx.settings.has_default_databases && self.cx.settings.databases.count == 1;
+        status.checkpoint = self.checkpoint_status();
         status.is_needed = self.replicas().any(|(replica, cx)| replica.election().is_needed(cx));
         status.is_drained = !self.cx.is_willing && !status.is_needed && self.is_drained();
         let missing = match (self.cx.is_open, self.partition.has_failed) {

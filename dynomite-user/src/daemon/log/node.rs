@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dynomite_base::{Address, ConfiguredAddress, Stat, lock};
 use dynomite_log::call::{Caller, Outcome};
 use dynomite_log::{Frames, Limits, NodeFacts, NodeId, Observation, OpenBatches, Remainder, Ring, Status};
-use dynomite_mode::NodeOfLog;
+use dynomite_mode::{ModeEnvironment as _, NodeOfLog};
 use dynomite_protocol::Key;
 use dynomite_proxy::connection::peers::member;
 use dynomite_proxy::connection::perform::IoSettings;
@@ -17,11 +17,11 @@ use dynomite_state::caching::CacheNews;
 use dynomite_tls::{Connector, ToMember, reason};
 
 use super::metrics::WriterMetrics;
-use super::own_calls;
 use super::snapshots::Snapshots;
+use super::{checkpoints, own_calls};
 use crate::daemon::cluster::Cluster;
 use crate::event_loop::ControlMessage;
-use crate::log_writer::Surroundings;
+use crate::log_writer::{Checkpointer, Surroundings};
 use crate::net::stream::Stream;
 
 /// The writer itself delivers so many replies of this size to an idle worker's clients. Further ones would hold up the log.
@@ -217,5 +217,9 @@ impl Surroundings for ConnectedNode {
         drop(meter);
         self.snapshots.on_status(&status);
         self.node.show(status);
+    }
+
+    fn start_checkpointer(&self) -> Option<Checkpointer> {
+        (!self.cluster.has_memcached()).then(|| checkpoints::start(self.cluster.clone()))
     }
 }

@@ -160,9 +160,18 @@ impl Sections for ShownLog {
         );
         section.gauge(
             "saving",
-            "1 while the datastore saves the keys that a join, a move or a rebuild has copied",
-            self.snapshots.is_saving().into(),
+            "1 until the keys of a start, a join, a move or a rebuild are in a checkpoint, or else in the datastore's own file",
+            (status.checkpoint.is_awaited || self.snapshots.is_saving()).into(),
         );
+        section.gauge(
+            "checkpoint_bytes",
+            "the size of the checkpoint from which the node can reload its datastore, or 0 without one",
+            status.checkpoint.bytes.unwrap_or(0),
+        );
+        let trouble = status.checkpoint.trouble.clone();
+        section.gauge("checkpoint_failed", "1 if the last checkpoint or reload has failed", trouble.is_some().into());
+        section.text("checkpoint_trouble", "the cause of that failure", trouble.unwrap_or_default());
+        section.gauge("reloading", "1 while the datastore needs or gets the checkpoint", status.checkpoint.is_reloading.into());
         section.gauge("term", "the last term that this replica has granted", status.term);
         section.gauge("bytes", "the size of the entries that the log keeps", status.bytes as u64);
         section.gauge(
@@ -231,6 +240,8 @@ impl Sections for ShownLog {
                 counts.entries_overflowed,
             ),
             ("rebuilds", "rebuilds of the datastore that have begun", counts.rebuilds),
+            ("checkpoints", "checkpoints that the node has taken", counts.checkpoints),
+            ("reloads", "times that the datastore has got the checkpoint", counts.reloads),
             ("shortfalls", "times that the datastore had under half of the other replicas' keys", counts.shortfalls),
             (
                 "flushes_repeated",

@@ -1,5 +1,5 @@
-//! Makes a datastore that restarts from its RDB file save after a rebuild. The log does not have the copied keys, and after a
-//! move no other replica may have them in its own file.
+//! Makes a datastore that restarts from its RDB file save after a rebuild, if its node keeps no checkpoint. The log does not have
+//! the copied keys, and after a move no other replica may have them in its own file.
 //! Owns: the thread that sends BGSAVE, and waits for its end.
 
 use std::io;

@@ -17,9 +17,10 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use dynomite_tls::authority::{self, Authority};
 
 use super::plan::{Plan, PlannedNode};
-use super::{Texts, node_config, random_hex, stats_port};
+use super::{Texts, node_config, stats_port};
 use crate::admin::{api, client};
 use crate::config::Passwords;
+use crate::random_text::random_hex;
 
 const PASSWORD: &str = "password";
 const NEXT_PASSWORD: &str = "password.next";

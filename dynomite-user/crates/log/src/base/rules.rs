@@ -53,6 +53,14 @@ pub enum Rule {
     LeaderSync,
     /// After a power failure, a datastore that is ahead of the log waits until the log has caught up.
     LostTail,
+    /// A datastore that has lost data gets the checkpoint.
+    Reload,
+    /// A reload keeps the expired keys alive whose deadlines the log replaces.
+    Revival,
+    /// A key that is copied while a checkpoint is taken gets an image in the log.
+    CheckpointImage,
+    /// A former owner keeps its keys until the new owners have checkpoints.
+    SavedSuccessor,
     /// The entries behind a damaged record are reported if no replica has them.
     Unread,
     /// A flush counts as intended only if it has reached the absent replicas, too.

@@ -34,6 +34,8 @@ pub struct Counts {
     /// Entries that have left the memory at its limit, although a replica may lack them.
     pub entries_overflowed: u64,
     pub rebuilds: u64,
+    pub checkpoints: u64,
+    pub reloads: u64,
     /// How often a datastore had under half of the keys of the other replicas.
     pub shortfalls: u64,
     /// How often a datastore has started with keys that the cluster had flushed.
@@ -66,6 +68,8 @@ impl Counts {
         self.calls_examined += other.calls_examined;
         self.entries_overflowed += other.entries_overflowed;
         self.rebuilds += other.rebuilds;
+        self.checkpoints += other.checkpoints;
+        self.reloads += other.reloads;
         self.shortfalls += other.shortfalls;
         self.flushes_repeated += other.flushes_repeated;
         self.keys_deleted += other.keys_deleted;
@@ -110,6 +114,17 @@ impl Inflow {
         self.entries_applied += shard.entries_applied;
         self.entries_missing += shard.entries_missing;
     }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CheckpointStatus {
+    /// The size of the checkpoint, if it has every shard of this node.
+    pub bytes: Option<u64>,
+    /// A complete replica waits for its first checkpoint.
+    pub is_awaited: bool,
+    pub is_reloading: bool,
+    /// Why the last checkpoint or reload has failed.
+    pub trouble: Option<String>,
 }
 
 /// The fault that keeps a node from serving every request.
@@ -160,7 +175,8 @@ pub struct Status {
     pub has_overflowed: bool,
     /// The datastore gets all keys from another replica, or looks for one.
     pub is_rebuilding: bool,
-    /// The datastore has RDB snapshots, and no AOF.
+    pub checkpoint: CheckpointStatus,
+    /// The node keeps no checkpoint, and the datastore has RDB snapshots and no AOF.
     pub restarts_from_save: bool,
     /// `None`: the datastore takes no data now.
     pub inflow: Option<Inflow>,

@@ -263,6 +263,11 @@ impl Batch {
         encode::command(words, self.opening.insert(Vec::new()));
     }
 
+    /// Returns true if the batch is sent in stages, between which the datastore has an open marker.
+    pub fn opens_marker(&self) -> bool {
+        self.stages.is_some() && self.opening.is_some()
+    }
+
     /// The marker's last command leaves the connection in the first database.
     pub fn begin_marker(&mut self) {
         (self.marker, self.selected) = (self.count, Database::FIRST);

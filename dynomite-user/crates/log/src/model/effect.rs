@@ -1,6 +1,7 @@
 //! An effect: a deterministic command that writes one key, with what the merge must know about it.
 //! Owns: the encoding of effects in an entry. `forms` derives them from requests.
 
+pub mod deadlines;
 pub mod derived;
 pub mod elements;
 pub mod fields;

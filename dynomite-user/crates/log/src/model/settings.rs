@@ -17,6 +17,8 @@ pub struct Limits {
     pub memory: usize,
     /// The limit of the files while they keep further entries for another replica.
     pub disk: u64,
+    /// The disk has room for so many bytes of files. Writes fail while the checkpoint needs more.
+    pub room: u64,
     /// Beyond this size of a batch's replies, errors replace the long ones that no effect needs.
     pub replies: usize,
     /// The large calls that a shard takes from other nodes at a time. A single call may be larger.
@@ -50,6 +52,8 @@ pub struct Settings {
     pub has_only_copy: bool,
     /// Votes and commits wait for the disk, unless the datastore is a cache.
     pub syncs: bool,
+    /// The caller performs `Output::checkpoint`.
+    pub takes_checkpoints: bool,
     /// Identifies the boot of the host. Records that were not synced may be lost after another boot.
     pub boot: String,
     /// The histories of the log that this process had before a time of plain replication, from `Writer::histories`.
@@ -68,13 +72,14 @@ impl Default for Settings {
             partitioner: Partitioner::default(),
             refuses_foreign_keys: false,
             greeting: Vec::new(),
-            limits: Limits { memory: 256 << 20, disk: 0, replies: usize::MAX, calls: usize::MAX },
+            limits: Limits { memory: 256 << 20, disk: 0, room: u64::MAX, replies: usize::MAX, calls: usize::MAX },
             keys_per_second: 100_000,
             retention: Duration::from_secs(3),
             alone_time: Duration::from_secs(2),
             adopts_keys: true,
             has_only_copy: false,
             syncs: true,
+            takes_checkpoints: false,
             boot: String::new(),
             parents: Vec::new(),
             version_max: Version::NEWEST,

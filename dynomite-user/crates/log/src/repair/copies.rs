@@ -338,6 +338,14 @@ impl Repair {
         cx.calls.on_void_kept(Some(key), cx.now);
     }
 
+    /// Returns true if `settle` would find a key that has expired in every datastore before a replay has extended it.
+    pub fn has_lost_extension(&self, state: &ReplicaState, view: &View) -> bool {
+        let is_missed = |key: &Bytes| self.losses.has_missed_extension(key, self.queue.extended_to(key), view);
+        self.losses.has_extensions()
+            && Absence::elsewhere(state) == Absence::Deleted
+            && self.exhausted_keys(view).iter().any(|(key, _)| is_missed(key))
+    }
+
     /// Resolves the keys for which no other replica has a better value.
     pub fn settle(&mut self, state: &ReplicaState, is_catching_up: bool, cx: &mut Context) {
         if !self.queue.wants_any() || !state.phase.is_whole() || state.rewind.is_some() {

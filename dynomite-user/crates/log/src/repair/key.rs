@@ -119,7 +119,7 @@ bitflags! {
     /// The findings about the local value since the key entered the queue.
     #[derive(Clone, Copy, Debug, Default)]
     pub struct Facts: u8 {
-        /// This replica has written the key, so the key needs an image after its copy.
+        /// This replica has written the key, or a checkpoint has its present value. So the key needs an image after its copy.
         const WRITTEN = 1;
         /// Effects were applied on top of a wrong value, so it may contain one write twice.
         const SPOILED = 1 << 1;
@@ -218,6 +218,11 @@ impl KeyRepair {
 
     pub fn is_wanted(&self) -> bool {
         self.attempts().is_some()
+    }
+
+    /// Returns true if the key is wanted, and more than an eviction explains that.
+    pub(super) fn needs_copy(&self) -> bool {
+        self.is_wanted() && !self.causes.are_only_eviction()
     }
 
     /// Returns true if that replica may have a better value.

@@ -46,6 +46,10 @@ impl Losses {
         }
     }
 
+    pub fn has_extensions(&self) -> bool {
+        !self.extensions.is_empty()
+    }
+
     /// Returns true if a replay has come too late for a key that should be alive. The origin of a new extension had the key,
     /// so only a concurrent write can have ended it there.
     pub fn has_missed_extension(&self, key: &Bytes, extended_to: Option<u64>, view: &View) -> bool {

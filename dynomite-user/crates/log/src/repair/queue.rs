@@ -9,7 +9,7 @@ use dynomite_protocol::Database;
 
 use super::key::{Attempts, Cause, Facts, KeyRepair, KeyState};
 use crate::base::coverage::Branch;
-use crate::base::rules::invariant;
+use crate::base::rules::{Rule, invariant};
 use crate::context::Context;
 use crate::model::effect::elements::Element;
 use crate::model::effect::{Effect, Kind};
@@ -47,6 +47,8 @@ pub struct Queue {
     /// The keys of a long outage. Only some of them at a time are *admitted* to `keys`.
     stale: StaleKeys,
     admitted: usize,
+    /// A checkpoint is being taken, so each copy is followed by an image.
+    logs_copies: bool,
 }
 
 /// Questions.
@@ -233,6 +235,9 @@ impl Queue {
         };
         let before = repair.causes;
         repair.add(cause, now);
+        if self.logs_copies && repair.needs_copy() {
+            repair.facts.insert(Facts::WRITTEN);
+        }
         if before.has(cause) {
             return false;
         }
@@ -417,6 +422,13 @@ impl Queue {
     pub fn learn(&mut self, key: &[u8], fact: Facts, is_true: bool) {
         if let Some(repair) = self.keys.get_mut(key) {
             repair.facts.set(fact, is_true);
+        }
+    }
+
+    pub fn set_logs_copies(&mut self, logs_copies: bool) {
+        self.logs_copies = logs_copies && Rule::CheckpointImage.holds();
+        if self.logs_copies {
+            self.keys.values_mut().filter(|one| one.needs_copy()).for_each(|one| one.facts.insert(Facts::WRITTEN));
         }
     }
 

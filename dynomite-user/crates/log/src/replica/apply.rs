@@ -15,8 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dynomite_protocol::resp::arguments::Arguments;
-use dynomite_protocol::resp::{encode, learned};
+use dynomite_protocol::resp::learned;
 
 use self::flush::Listing;
 use self::replay::Replay;
@@ -30,6 +29,7 @@ use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::merge::reduced::Dropped;
 use crate::merge::{Ending, Merged, Setting, Window};
+use crate::model::checkpoint::FAR;
 use crate::model::effect::streams::reads_next_entries;
 use crate::model::effect::{ABSENT, Effect, FUNCTIONS, Kind, UNPROBED, members};
 use crate::model::entry::Entry;
@@ -48,8 +48,6 @@ const COMMANDS_MAX: usize = 4096;
 const BYTES_MAX: usize = 4 << 20;
 /// A subscriber gets no message that was published longer ago.
 const MESSAGE_AGE_MAX: Duration = Duration::from_secs(10);
-/// A deadline that stands for one that a later effect replaces.
-pub const FAR: i64 = 9_000_000_000_000;
 
 /// The parts of a replica that turn entries into commands. It changes neither the log nor the election.
 pub struct Applier<'a> {
@@ -139,11 +137,11 @@ impl Applier<'_> {
                 continue;
             }
             let sources = std::mem::take(&mut sources);
-            let is_replaced = self.is_replaced_later(entry, &effect, cx);
+            let is_replaced = self.is_replaced_later(entry, &effect, &reached, cx);
             let Some(dropped) = self.screen(entry, dropped, &effect, cx) else {
                 sources.iter().for_each(|source| self.end_source((entry, is_concurrent), source, flight, cx));
                 if !is_replaced && concerns(entry, &effect, cx) && is_served(&effect, cx) {
-                    flight.end_far_deadline(&effect.key, effect.head, cx);
+                    self.end_far_deadline(entry, &effect.key, effect.head, flight, cx);
                 }
                 continue;
             };
@@ -193,11 +191,11 @@ impl Applier<'_> {
                         && dropped != Dropped::Unknown
                         && let [(only, _)] = &mut merged.effects[..]
                     {
-                        only.command = with_far_deadline(&only.command);
+                        only.command = only.with_far_deadline();
                     }
                     // The merge has left the effect out, because it lacks the reduced updates.
                     if merged.need.is_some() && merged.effects.is_empty() && !is_replaced {
-                        flight.end_far_deadline(&key, head, cx);
+                        self.end_far_deadline(entry, &key, head, flight, cx);
                     }
                     cx.counts.conflicts += u64::from(merged.setting.is_concurrent);
                     // The datastore has writes that the origin has not seen, and whose entries are gone.
@@ -390,7 +388,7 @@ impl Applier<'_> {
         }
         flight.within_life(key, ending, |flight| {
             if keeps_alive && effect.head.deadline.is_some() {
-                flight.batch.push(&with_far_deadline(&effect.command));
+                flight.batch.push(&effect.with_far_deadline());
             } else if effect.head.kind == Kind::SortedPut && flight.unsettled.contains(key) {
                 flight.batch.push(&watching::counting_changes(&effect.command));
             } else {
@@ -442,14 +440,6 @@ pub fn is_remote(entry: &Entry, view: &View) -> bool {
 /// Returns the cause for a key of which the origin of an entry has more.
 pub fn mismatch(is_remote: bool) -> Cause {
     if is_remote { Cause::Remote } else { Cause::Mismatch }
-}
-
-/// Replaces the deadline that is the last word of a command.
-fn with_far_deadline(command: &[u8]) -> Bytes {
-    let (mut words, mut changed): (Vec<&[u8]>, _) = (Arguments::of(command).collect(), Vec::new());
-    words.pop();
-    encode::command(&[&words[..], &[FAR.to_string().as_bytes()]].concat(), &mut changed);
-    changed.into()
 }
 
 /// Returns true if this replica applies an effect. An entry of a larger shard has effects for each of its parts.

@@ -32,6 +32,7 @@ use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::datastore::batch::Frames;
 use crate::datastore::eviction::Eviction;
+use crate::model::checkpoint::Reloads;
 use crate::model::effect::{ABSENT, integer};
 use crate::model::key_counts::{Class, KeyCounts, MISSING_MIN, OwnCount, scale};
 use crate::model::position::NodeId;
@@ -124,6 +125,15 @@ impl Audit {
             && self.scans.is_empty()
             && !self.has_few_keys
             && !self.flushes.has_suspects()
+    }
+
+    pub fn count_soon(&mut self, now: Moment) {
+        self.counts_at = now;
+    }
+
+    /// Returns true if no count is due or in progress.
+    pub fn has_counted(&self, flight: Option<&Flight>, now: Moment) -> bool {
+        self.counts.is_none() || now < self.counts_at && flight.is_none_or(|flight| flight.inquiry.info_at.is_none())
     }
 
     pub fn counts(&self) -> KeyCounts {
@@ -407,6 +417,10 @@ impl Replica {
                 self.audit.new_until = cx.now;
             }
             return self.audit.release_scans(&mut self.repair.server, cx);
+        }
+        // The checkpoint has every key, so no other replica need show what the flush has deleted.
+        if self.audit.flushes.has_suspects() && self.checkpoints.has_one() && cx.reloads == Reloads::Possible {
+            return self.on_shortfall(ResyncCause::OutsideFlush, cx);
         }
         if self.session.flight().is_some_and(|flight| flight.inquiry.info_at.is_some()) || self.audit.is_stale {
             return;

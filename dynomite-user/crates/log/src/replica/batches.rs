@@ -36,6 +36,9 @@ impl Replica {
     /// Entries of other replicas come first, so that readings and calls see them. The calls come last, because their effects are
     /// known only with the replies, and nothing may be merged before that.
     pub fn send_batch(&mut self, jobs: &mut VecDeque<Job>, cx: &mut Context) {
+        if self.reload_obstacle(cx).is_some() {
+            return;
+        }
         if !self.session.may_send(cx.now) {
             return self.send_reads(jobs, cx);
         }
@@ -82,7 +85,7 @@ impl Replica {
         let entries_made = cx.counts.entries_made;
         let is_free = self.applier().plan_listed_flush(&mut flight, cx);
         let is_held = std::mem::take(&mut self.holds_entries) && !jobs.is_empty();
-        if is_free && self.state.phase.follows_log() && !is_held {
+        if is_free && self.state.phase.follows_log() && !is_held && !self.is_searching() {
             self.applier().plan_entries(&mut flight, cx);
             self.applier().plan_copies(&mut flight, cx);
         }

@@ -29,6 +29,7 @@ impl Replica {
         self.pass_entries(&floor, cx);
         self.take_void(cx);
         self.state.log.reduced.forget_files(&floor);
+        self.forget_checkpoint();
         self.state.applied.join(&floor);
         let from = self.markers.last().map_or_default(Marker::reached);
         self.repair.bridge.last_skip = Skip { from, to: self.state.log.floor().clone(), flushes };

@@ -3,6 +3,8 @@
 pub mod ending;
 pub mod rebuild;
 pub mod recovery;
+pub mod reload;
 pub mod retirement;
+pub mod search;
 pub mod source;
 pub mod start;

@@ -1,6 +1,7 @@
 //! Decides how long the memory and the files keep an entry.
 
 pub mod ancestors;
+pub mod checkpoints;
 pub mod files;
 pub mod older_files;
 pub mod reduction;

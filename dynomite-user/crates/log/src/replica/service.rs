@@ -22,6 +22,9 @@ const LAG_MAX: Duration = Duration::from_secs(1);
 impl Replica {
     /// Returns why the datastore cannot serve all calls, and which ones it can execute all the same.
     pub fn obstacle(&self, view: &View) -> Option<(&str, Fitness)> {
+        if let Some(why) = self.reload_obstacle(view) {
+            return Some((why, Fitness::Unable));
+        }
         let Some(why) = self.session.obstacle(view.now) else { return self.obstacle_of_data(view) };
         let serves_reads = self.session.write_error(view.now).is_some()
             && self.obstacle_of_data(view).is_none()
@@ -33,6 +36,7 @@ impl Replica {
     pub fn fault(&self, view: &View) -> Option<Fault> {
         Some(match self.obstacle(view)? {
             (_, Fitness::ReadOnly) => Fault::ReadOnly,
+            _ if self.reload_obstacle(view).is_some() => Fault::DatastoreUnfit,
             _ if self.session.is_refused() && self.session.is_established() => Fault::DatastoreRefuses,
             _ if self.session.obstacle(view.now).is_some() => Fault::DatastoreDown,
             _ => Fault::DatastoreUnfit,
@@ -59,7 +63,7 @@ impl Replica {
         } else if self.repair.queue.has_tainted() {
             Some(("keys are being copied from another replica", Fitness::Behind))
         } else {
-            self.streams.is_catching_up().then_some(("the datastore is catching up", Fitness::Behind))
+            (self.streams.is_catching_up() || self.is_searching()).then_some(("the datastore is catching up", Fitness::Behind))
         }
     }
 
@@ -137,6 +141,7 @@ impl Replica {
             content: if is_known { self.state.phase.content(self.state.log.floor()) } else { Content::Unknown },
             founders: self.state.identity.founders().to_vec(),
             synced: Some(self.durable()).filter(|synced| *synced != self.state.log.logged()).cloned(),
+            saving: self.reported_saving(view),
             history: History {
                 stream: self.state.stream.origin(),
                 parent: self.state.identity.parent().clone(),
@@ -215,7 +220,7 @@ impl Replica {
             backlog_percent: self.state.log.backlog_percent(view),
             has_overflowed: view.others().any(|member| self.state.log.has_dropped_entries_of(member.id, view)),
             is_rebuilding: matches!(self.state.phase.stage(), Stage::Seeking(_) | Stage::Rebuilding(_)),
-            restarts_from_save: self.state.log.archive.restarts_from_save(),
+            restarts_from_save: self.state.log.archive.restarts_from_save() && !view.expects_checkpoints,
             inflow: self.session.obstacle(view.now).is_none().then(|| self.inflow(view)),
             is_full: self.state.log.is_full(view),
             is_relaxed: !self.syncs.is_on(),

@@ -149,7 +149,7 @@ impl ReplicaState {
 
     /// Returns true for the keys of another cluster, for example from the wrong RDB file. Clusters need not have names, so
     /// a datastore also counts as such if this node's log has known it, and has nothing in common with its present history.
-    fn is_of_another_cluster(&self, marker: &Marker, view: &View) -> bool {
+    pub fn is_of_another_cluster(&self, marker: &Marker, view: &View) -> bool {
         let is_swapped = !self.identity.is_unused() && !self.identity.has_written(marker);
         let is_related =
             marker.applied.iter().any(|(origin, _)| origin != GENERATION && self.log.logged().get(origin) > 0);

@@ -111,7 +111,8 @@ impl ReplicaState {
         let owners = || view.others().filter(|member| member.is_owner);
         let is_complete = |member: &Member| {
             view.peers.report(member.id, view.now).is_some_and(|report| {
-                report.is_owner && report.content == Content::Whole && !report.history.has_stale_keys
+                let has_keys = report.content == Content::Whole && !report.history.has_stale_keys;
+                report.is_owner && has_keys && !(report.saving.awaits_first && Rule::SavedSuccessor.holds())
             })
         };
         let is_excused = |member: &Member| !member.is_in_own_rack && !view.peers.is_reachable(member.id, view.now);

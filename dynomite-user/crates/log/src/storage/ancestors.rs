@@ -100,11 +100,12 @@ impl Ancestors {
         }
     }
 
-    /// Finds the usable ancestors for a shard whose log has this lineage. No replay passes the copy of a key.
-    pub fn select(&mut self, tokens: &TokenSet, mut lineage: Lineage) {
+    /// Finds the usable ancestors for a shard whose log has this lineage. Only the replay of a reload passes the copy of a key.
+    pub fn select(&mut self, tokens: &TokenSet, mut lineage: Lineage, is_reloaded: bool) {
         self.usable = 0;
         for one in self.all.iter().rev() {
-            if one.tokens() != *tokens || one.next.lineage != lineage {
+            let leads_on = one.next.lineage == lineage || is_reloaded && one.next.lineage.log == lineage.log;
+            if one.tokens() != *tokens || !leads_on {
                 break;
             }
             self.usable += 1;
@@ -112,11 +113,11 @@ impl Ancestors {
         }
     }
 
-    /// Returns true if a usable ancestor has written the marker, and has copied no key since.
-    pub fn can_replay_from(&self, marker: &Marker) -> bool {
+    /// Returns true if a usable ancestor has written the marker, and has copied no key since that a replay would miss.
+    pub fn can_replay_from(&self, marker: &Marker, is_reloaded: bool) -> bool {
         self.usable().iter().any(|Ancestor { end, .. }| {
             end.lineage.log == marker.lineage.log
-                && end.lineage.copies <= marker.lineage.copies
+                && (end.lineage.copies <= marker.lineage.copies || is_reloaded)
                 && end.applied.includes(&marker.applied)
         })
     }

@@ -1,4 +1,4 @@
-//! Keeps files of the log back to the datastore's last save, so that a datastore that restarts from its RDB file loses nothing.
+//! Keeps files of the log back to the checkpoint, and within their limit also back to the datastore's own last save.
 //!
 //! The memory drops entries as usual, and a start reads only the files that it needs for those. When a marker is behind the
 //! floor, the replica reads the older files (`replica::retention::older_files`).
@@ -34,6 +34,10 @@ pub struct Archive {
     pub ancestors: Ancestors,
     /// The disk may have more than the memory.
     has_room: bool,
+    /// A reload needs the entries behind these, so no limit counts for their files.
+    pub checkpoint: Option<Vector>,
+    /// The files that must stay exceed `Limits::room`.
+    is_full: bool,
     saves: Saves,
     /// The floors of the last `Settings::retention`. An AOF may lack the entries after the oldest one.
     recent_floors: VecDeque<(Moment, Vector)>,
@@ -144,6 +148,16 @@ impl Archive {
         self.files.iter().fold(0, |sum, file| sum.saturating_add(file.disk_bytes))
     }
 
+    /// Returns the size of the files that begin behind these entries. `current` is the size of the current file.
+    pub fn bytes_behind(&self, entries: &Vector, current: u64) -> u64 {
+        let later = self.files.iter().rev().take_while(|file| file.logged != *entries && file.logged.includes(entries));
+        later.enumerate().map(|(age, file)| if age == 0 { current } else { file.disk_bytes }).sum()
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.is_full
+    }
+
     /// A new connection has got these replies to INFO and to `CONFIG GET save`.
     pub fn on_greeting(&mut self, info: &[u8], config: &[u8], floor: &Vector) {
         self.saves.is_configured = matches!(Value::of(config).texts()[..], [_, points] if !points.is_empty());
@@ -196,6 +210,12 @@ impl Archive {
     pub fn needs_ancestors(&self, floor: &Vector, applied: &Vector) -> bool {
         let mut positions = self.recent_floors.iter().map(|(_, floor)| floor).chain([self.unsaved(floor), applied]);
         positions.any(|position| self.ancestors.are_needed_at(position)) && Rule::Archive.holds()
+            || self.reloads_ancestors()
+    }
+
+    /// Returns true if the checkpoint is from before a merge.
+    pub fn reloads_ancestors(&self) -> bool {
+        self.checkpoint.as_ref().is_some_and(|floor| self.ancestors.are_needed_at(floor))
     }
 
     /// Takes the needless files off the list, and returns how many earlier files stay. Another replica may lack the entries behind
@@ -207,12 +227,14 @@ impl Archive {
         view: &View,
     ) -> usize {
         // The new file needs room, too.
-        let Limits { memory, disk, .. } = view.settings.limits;
+        let Limits { memory, disk, room, .. } = view.settings.limits;
         let limit = view.share_of(disk.saturating_sub(memory as u64 / 8));
         self.has_room = disk > 0;
         // The ancestors are of use only together with all later files.
         let all_bytes = self.ancestors.files().fold(self.disk_bytes(), |sum, file| sum.saturating_add(file.disk_bytes));
-        if self.needs_ancestors(floor, applied) && all_bytes <= limit && self.files.len() < FILES_MAX {
+        let fits = all_bytes <= limit && self.files.len() < FILES_MAX;
+        if self.needs_ancestors(floor, applied) && fits || self.reloads_ancestors() {
+            self.is_full = !fits && all_bytes > view.share_of(room);
             return self.ancestors.files().count() + self.files.len() - 1;
         }
         self.ancestors = Ancestors::default();
@@ -223,13 +245,14 @@ impl Archive {
             size = size.saturating_add(file.disk_bytes);
             let is_needed = !unsaved.includes(end) || !lacked.includes(end);
             let fits = size <= limit && self.files.len() - first < FILES_MAX;
-            let is_kept = is_needed && fits || pinned.is_some_and(|pinned| !pinned.includes(end));
+            let is_kept = is_needed && fits || pinned.into_iter().chain(&self.checkpoint).any(|one| !one.includes(end));
             if !is_kept {
                 break;
             }
             first -= 1;
         }
         self.first_number += self.files.drain(..first).count() as u64;
+        self.is_full = self.checkpoint.is_some() && self.disk_bytes() > limit.max(view.share_of(room));
         self.files.len() - 1
     }
 }

@@ -76,7 +76,7 @@ impl Log {
 
     /// Returns true if writes must wait.
     pub fn is_full(&self, view: &View) -> bool {
-        self.memory() > view.bytes_max && (!self.reduced.is_active() || self.reduction.is_blocked)
+        self.memory() > view.bytes_max && (!self.reduced.is_active() || self.reduction.is_blocked) || self.archive.is_full()
     }
 
     /// Returns how much of their room the entries take that another replica lacks. The files count once the memory is too small.

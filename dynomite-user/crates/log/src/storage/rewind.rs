@@ -1,7 +1,7 @@
 //! A second, short log that moves through the files, for a datastore that lacks more entries than the memory holds.
 //!
-//! The entries after the datastore's position show which deadlines are extended later, and those before it are needed to merge
-//! concurrent ones. Each part takes a quarter of the memory's limit, and so do the keys of still older entries.
+//! The entries before the datastore's position are needed to merge concurrent ones. They take up to half of the memory's limit,
+//! and the keys of still older entries a quarter.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,6 +13,9 @@ use crate::storage::log::Log;
 use crate::storage::recall::Recall;
 use crate::storage::walk::Walk;
 use crate::transport::view::View;
+
+/// The entries that are read ahead fill the largest batch.
+const AHEAD_BYTES: usize = 4 << 20;
 
 #[derive(Clone)]
 pub struct Rewind {
@@ -37,20 +40,10 @@ impl Rewind {
         Some(Rewind { log, walk: Walk::in_file(start, file), end, pieces: VecDeque::new() })
     }
 
-    fn unapplied<'a>(&'a self, applied: &'a Vector) -> impl Iterator<Item = &'a (Vector, usize)> {
-        self.pieces.iter().filter(|(end, _)| !applied.includes(end))
-    }
-
     /// Returns true if the datastore must wait for a further piece. `floor` is that of the real log.
     pub fn needs_piece(&self, applied: &Vector, floor: &Vector, view: &View) -> bool {
-        let ahead: usize = self.unapplied(applied).map(|(_, bytes)| bytes).sum();
-        !self.log.logged().includes(self.end.as_ref().unwrap_or(floor)) && ahead <= view.bytes_max / 4
-    }
-
-    /// Returns the position in the middle of the entries that the datastore lacks.
-    pub fn halfway<'a>(&'a self, applied: &'a Vector) -> &'a Vector {
-        let middle = self.unapplied(applied).nth(self.unapplied(applied).count() / 2);
-        middle.map_or(self.log.logged(), |(end, _)| end)
+        let ahead: usize = self.pieces.iter().filter(|(end, _)| !applied.includes(end)).map(|(_, bytes)| bytes).sum();
+        !self.log.logged().includes(self.end.as_ref().unwrap_or(floor)) && ahead <= (view.bytes_max / 4).min(AHEAD_BYTES)
     }
 
     /// Takes the entries that the walk has just read. `recall` gets the effects that leave the memory for them.

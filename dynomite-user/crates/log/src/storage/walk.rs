@@ -53,6 +53,17 @@ impl Walk {
 
     /// Returns the entries that these bytes complete. `None`: the files lack an entry, or have ended.
     pub fn read(&mut self, piece: FilePiece, bytes: &[u8]) -> Option<Vec<Arc<Entry>>> {
+        self.read_if(piece, bytes, |entry, position| {
+            entry.number == position.get(entry.origin) + 1 && position.includes(&entry.seen)
+        })
+    }
+
+    /// The same for a walk that passes from the files of an ancestor to those of the next log, and so meets a gap.
+    pub fn skim(&mut self, piece: FilePiece, bytes: &[u8]) -> Option<Vec<Arc<Entry>>> {
+        self.read_if(piece, bytes, |_, _| true)
+    }
+
+    fn read_if(&mut self, piece: FilePiece, bytes: &[u8], is_next: fn(&Entry, &Vector) -> bool) -> Option<Vec<Arc<Entry>>> {
         if bytes.is_empty() {
             self.file += 1;
             self.reader = Reader::default();
@@ -61,7 +72,7 @@ impl Walk {
         let mut entries = self.reader.read(bytes);
         entries.retain(|entry| !entry.is_within(&self.position));
         for entry in &entries {
-            if entry.number != self.position.get(entry.origin) + 1 || !self.position.includes(&entry.seen) {
+            if !is_next(entry, &self.position) {
                 return None;
             }
             self.position.raise(entry.origin, entry.number);

@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use crate::base::encoding::{if_same, read_arc, read_arcs};
 use crate::merge::reduced::Written;
 use crate::model::call::{Call, Outcome};
+use crate::model::checkpoint::Saving;
 use crate::model::entry::{Base, Entry, Term};
 use crate::model::fault::Fault;
 use crate::model::key_counts::{Class, KeyCounts};
@@ -197,8 +198,8 @@ pub(crate) enum Message {
     Syncing(Appended, u64),
     /// Any kind of append, and its `Append::synced`.
     SyncingAppend(Box<QuotingAppend>, u64),
-    /// `FullReport`, `Report::is_unwatched` and `ReplicaReport::synced`.
-    SyncingReport(Box<Report>, Option<Box<History>>, Option<Fault>, bool, Vector),
+    /// `FullReport`, `Report::is_unwatched`, `ReplicaReport::synced` and `ReplicaReport::saving`.
+    SyncingReport(Box<Report>, Option<Box<History>>, Option<Fault>, bool, (Option<Vector>, Saving)),
 }
 
 impl Message {
@@ -214,13 +215,13 @@ impl Message {
     pub fn report(mut report: Report) -> Message {
         let history = report.replica.as_mut().map(|one| Box::new(std::mem::take(&mut one.history)));
         let fault = report.fault.take();
-        let synced = report.replica.as_mut().and_then(|one| one.synced.take());
-        match (std::mem::take(&mut report.is_unwatched), synced) {
-            (is_unwatched, Some(synced)) => {
-                Message::SyncingReport(Box::new(report), history, fault, is_unwatched, synced)
+        let disk = report.replica.as_mut().map_or_default(|one| (one.synced.take(), std::mem::take(&mut one.saving)));
+        match std::mem::take(&mut report.is_unwatched) {
+            is_unwatched if disk != Default::default() => {
+                Message::SyncingReport(Box::new(report), history, fault, is_unwatched, disk)
             }
-            (true, None) => Message::UnwatchedReport(Box::new(report), history, fault),
-            (false, None) => Message::FullReport(Box::new(report), history, fault),
+            true => Message::UnwatchedReport(Box::new(report), history, fault),
+            false => Message::FullReport(Box::new(report), history, fault),
         }
     }
 
@@ -274,9 +275,9 @@ impl Message {
                 short.append.synced = Some(synced);
                 Message::QuotingAppend(short)
             }
-            Message::SyncingReport(mut report, history, fault, is_unwatched, synced) => {
+            Message::SyncingReport(mut report, history, fault, is_unwatched, disk) => {
                 report.is_unwatched = is_unwatched;
-                report.replica.iter_mut().zip([synced]).for_each(|(replica, synced)| replica.synced = Some(synced));
+                report.replica.iter_mut().zip([disk]).for_each(|(replica, disk)| (replica.synced, replica.saving) = disk);
                 Message::FullReport(report, history, fault).received()
             }
             Message::UnwatchedReport(mut report, history, fault) => {

@@ -9,6 +9,7 @@ use dynomite_protocol::Database;
 use dynomite_ring::TokenSet;
 
 use crate::base::stopwatch::Lap;
+use crate::model::checkpoint::{Manifest, Reloads};
 use crate::model::clocks::Clocks;
 use crate::model::effect::FUNCTIONS;
 use crate::model::fault::{Fault, NodeFacts};
@@ -51,6 +52,10 @@ pub struct View {
     pub is_out_of_memory: bool,
     /// A sync of the log takes so long that another replica should lead.
     pub has_slow_disk: bool,
+    pub checkpoint: Option<Arc<Manifest>>,
+    /// The datastore is no cache, and the last attempt at a checkpoint has not failed.
+    pub expects_checkpoints: bool,
+    pub reloads: Reloads,
     /// This node's fault, as in its last report.
     pub fault: Option<Fault>,
     /// The links are about to be closed, so new calls of this node wait.

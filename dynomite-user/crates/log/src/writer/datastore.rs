@@ -50,6 +50,10 @@ pub struct Datastore {
 }
 
 impl Datastore {
+    pub fn is_connected(&self) -> bool {
+        self.is_connected
+    }
+
     /// Returns true while the writer waits for the markers of all shards.
     pub fn reads_markers(&self) -> bool {
         self.awaited.iter().any(|sender| !matches!(sender, Sender::Shard(_) | Sender::Flush))
@@ -103,6 +107,7 @@ impl Writer {
             merge.fail("the connection to the datastore is lost");
         }
         self.memcached.iter_mut().for_each(|driver| driver.on_lost());
+        self.on_connection_of_reload_lost();
     }
 
     /// Takes the files that `Output::older_files` has asked for.
@@ -125,7 +130,8 @@ impl Writer {
     #[inline]
     pub(super) fn ask_for_positions(&mut self) {
         let is_needed = self.datastore.is_connected
-            && self.replicas().any(|(replica, cx)| replica.session().is_down() && !replica.awaits_lost_tail(cx));
+            && self.replicas().any(|(replica, cx)| replica.needs_connection() && !replica.awaits_lost_tail(cx))
+            && !self.checkpoints.is_loading();
         if is_needed && !self.datastore.reads_markers() {
             self.read_positions();
         }
@@ -226,7 +232,7 @@ impl Writer {
         let mut markers: Vec<(TokenSet, &[u8])> =
             pairs.filter_map(|[field, marker]| Some((tokens_of_field(field)?, *marker))).collect();
         markers.sort_by_key(|(tokens, _)| (tokens.size(), tokens.id()));
-        if self.cx.is_open {
+        if self.cx.is_open && !self.checkpoints.is_loading() {
             self.connect_replicas(&markers);
         }
         Some(replies.iter().map(|reply| reply.len()).sum())
@@ -251,7 +257,7 @@ impl Writer {
         }
         let marker_of = |shard: &Shard| markers.iter().find(|(tokens, _)| tokens.overlaps(shard.tokens()));
         let cut_by_ancestor = |shard: &Shard| {
-            let replica = shard.replica.as_ref().filter(|replica| replica.session().is_down())?;
+            let replica = shard.replica.as_ref().filter(|replica| replica.needs_connection())?;
             let marker = marker_of(shard).map(|(_, marker)| *marker);
             Some((shard.tokens().id(), replica.state().ancestor_to_divide_by(marker, !markers.is_empty(), &shard.cx)?))
         };
@@ -268,7 +274,7 @@ impl Writer {
         self.share();
         for (id, shard) in self.shards.iter_mut() {
             let marker = marker_of(shard).map(|(_, marker)| *marker);
-            let waiting = shard.replica.as_mut().filter(|replica| replica.session().is_down());
+            let waiting = shard.replica.as_mut().filter(|replica| replica.needs_connection());
             let count = waiting.and_then(|replica| replica.asks_for_older_files(marker, &shard.cx));
             self.out.older_files.extend(count.map(|count| (*id, count)));
         }
@@ -281,7 +287,7 @@ impl Writer {
             !markers.is_empty() || self.replicas().any(|(replica, _)| replica.session().is_writing_marker());
         self.each(|shard| {
             let tokens = marker_of(shard).map_or(shard.tokens(), |(tokens, _)| tokens).clone();
-            let waiting = shard.replica.as_mut().filter(|replica| replica.session().is_down());
+            let waiting = shard.replica.as_mut().filter(|replica| replica.needs_connection());
             waiting.into_iter().for_each(|replica| replica.connect(&tokens, has_markers, &mut shard.cx));
         });
     }

@@ -1,10 +1,13 @@
 //! The output of a writer.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use crate::base::chain::Chain;
 use crate::context::observation::Observation;
 use crate::model::call::{Caller, Outcome};
+use crate::model::checkpoint::{Manifest, Order};
 use crate::model::position::NodeId;
 use crate::storage::record::{FilePiece, Segment};
 use crate::transport::message::Envelope;
@@ -17,6 +20,7 @@ pub struct Output {
     /// Read so many last files of these shards, also those that a start leaves out, and call `Writer::on_older_files` for each.
     pub older_files: Vec<(u64, usize)>,
     pub pieces: Vec<(u64, FilePiece)>,
+    pub checkpoint: Vec<Order>,
     /// Close the connection to the datastore, and call `Writer::on_datastore_lost`.
     pub closes_datastore: bool,
     pub to_datastore: Chain,
@@ -42,13 +46,16 @@ pub enum FileChange {
     /// The files of all shards must be on the disk before the next change.
     Sync,
     DeleteAll,
+    /// Sync the files of all shards, replace the manifest, and delete the previous one's RDB file unless that stays. The disk must
+    /// have the new manifest before a later change deletes a file.
+    Checkpoint(Option<Arc<Manifest>>),
 }
 
 impl Output {
     /// Returns true if the output needs the files, and so the disk.
     #[inline]
     pub fn uses_files(&self) -> bool {
-        !(self.files.is_empty() && self.older_files.is_empty() && self.pieces.is_empty())
+        !(self.files.is_empty() && self.older_files.is_empty() && self.pieces.is_empty() && self.checkpoint.is_empty())
     }
 
     #[inline]
@@ -62,6 +69,7 @@ impl Output {
         self.files.append(&mut newer.files);
         self.older_files.append(&mut newer.older_files);
         self.pieces.append(&mut newer.pieces);
+        self.checkpoint.append(&mut newer.checkpoint);
         self.closes_datastore |= newer.closes_datastore;
         self.to_datastore.append(&mut newer.to_datastore);
         self.lists_keys |= newer.lists_keys;

@@ -78,6 +78,8 @@ impl Writer {
             shard.drop_replica();
         });
         self.out.files.clear();
+        self.out.checkpoint.clear();
+        self.checkpoints = Default::default();
         self.partition.has_own_tokens = false;
     }
 

@@ -14,7 +14,6 @@ use super::{Applier, concerns, is_remote, mismatch};
 use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::merge::Merged;
-use crate::merge::probes::may_have_expired;
 use crate::model::effect::{Effect, Head, Kind, derived};
 use crate::model::entry::Entry;
 use crate::model::position::Vector;
@@ -84,11 +83,11 @@ impl Applier<'_> {
         flight: &mut Flight,
         view: &View,
     ) {
-        if !may_have_expired(source.head.probe, view.wall_micros / 1000) || entry.shard != view.tokens.id() {
+        if !self.may_be_kept_alive(entry, source.head, view) || entry.shard != view.tokens.id() {
             return;
         }
         let head = Head { deadline: Some(source.head.probe.cast_unsigned()), ..source.head };
-        if self.is_replaced_later(entry, &Effect { head, ..source.clone() }, view) {
+        if self.is_replaced_later(entry, &Effect { head, ..source.clone() }, &flight.applied, view) {
             return;
         }
         if self.may_have_changed((entry, is_concurrent), source, view) {

@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 
-use super::FAR;
+use super::Applier;
 use super::steps::Step;
 use crate::merge::Ending;
 use crate::merge::probes::may_have_expired;
+use crate::model::checkpoint::FAR;
 use crate::model::effect::{Head, Kind};
+use crate::model::entry::Entry;
 use crate::replica::batches::flight::Flight;
 use crate::transport::view::View;
 
@@ -30,28 +32,32 @@ impl Flight {
         self.steps.push(Step::Effect { key: key.clone(), is_concurrent: false, overwrites: false });
     }
 
+    fn push_first_deadline(&mut self, key: &[u8], deadline: &[u8]) {
+        self.batch.push_words(&[b"PEXPIREAT", key, deadline, b"NX"]);
+        self.steps.push(Step::Ignored);
+    }
+}
+
+impl Applier<'_> {
+    /// Returns true if the key may have the deadline `FAR` in place of the one that this effect has found.
+    pub fn may_be_kept_alive(&self, entry: &Entry, head: Head, view: &View) -> bool {
+        may_have_expired(head.probe, view.wall_micros / 1000) || head.probe >= 0 && !self.streams.is_new(entry)
+    }
+
     /// Follows a change of the deadline that is left out. A key that `Replay` has kept alive for it gets its deadline all the
     /// same, because it would otherwise never expire.
-    pub fn end_far_deadline(&mut self, key: &Bytes, change: Head, view: &View) {
-        if change.kind != Kind::Deadline
-            || view.settings.has_memcached()
-            || !may_have_expired(change.probe, view.wall_micros / 1000)
-        {
+    pub fn end_far_deadline(&self, entry: &Entry, key: &Bytes, change: Head, flight: &mut Flight, view: &View) {
+        if change.kind != Kind::Deadline || view.settings.has_memcached() || !self.may_be_kept_alive(entry, change, view) {
             return;
         }
         let far = FAR.to_string();
         let ending = change.deadline.map_or(Ending::Possible(FAR.cast_unsigned()), Ending::Inherited);
         // Without its far deadline, the key counts as one that an update has created.
-        self.push_insertions_of(key);
-        self.within_life(key, Some(ending), |flight| {
+        flight.push_insertions_of(key);
+        flight.within_life(key, Some(ending), |flight| {
             let bare = flight.batch.select_for(key);
             flight.batch.push_ended([bare, far.as_bytes(), far.as_bytes(), b"1"]);
             flight.steps.push(Step::Ignored);
         });
-    }
-
-    fn push_first_deadline(&mut self, key: &[u8], deadline: &[u8]) {
-        self.batch.push_words(&[b"PEXPIREAT", key, deadline, b"NX"]);
-        self.steps.push(Step::Ignored);
     }
 }

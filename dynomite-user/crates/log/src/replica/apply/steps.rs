@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use dynomite_protocol::{Database, Refusal};
 
-use super::{Applier, FAR, mismatch};
+use super::{Applier, mismatch};
 use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::datastore::batch::Frames;
 use crate::merge::probes::{has_kept, judge_probe, may_have_expired};
 use crate::merge::{RemoteDeadline, Setting};
+use crate::model::checkpoint::FAR;
 use crate::model::effect::elements::Element;
 use crate::model::effect::forms::is_repeated_change;
 use crate::model::effect::{ABSENT, UNPROBED, integer};

@@ -15,6 +15,7 @@ use crate::model::position::{NodeId, Origin, Vector};
 use crate::model::settings::Names;
 use crate::replica::Replica;
 use crate::replica::redis::calls::Planned;
+use crate::state::identity::Identity;
 use crate::state::phase::Stop;
 use crate::transport::view::View;
 
@@ -84,6 +85,12 @@ impl Markers {
 
     pub fn last(&self) -> Option<&Marker> {
         self.last.as_ref()
+    }
+
+    /// Returns true if the datastore has a marker of this very shard and log, from which a replay can begin.
+    pub fn is_own_and_whole(&self, identity: &Identity) -> bool {
+        let is_own = |marker: &Marker| marker.is_whole && identity.has_written(marker);
+        self.bytes.is_some() && self.found_at == self.place && self.last.as_ref().is_some_and(is_own)
     }
 
     pub fn stored(&self) -> &Vector {

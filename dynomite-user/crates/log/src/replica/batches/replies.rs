@@ -25,6 +25,7 @@ use crate::replica::execute::job::Running;
 use crate::replica::execute::quotes;
 use crate::replica::redis::calls::complete_calls;
 use crate::replica::{Replica, cache};
+use crate::replica::lifecycle::reload::Reload;
 use crate::state::ReplicaState;
 use crate::state::phase::Stage;
 use crate::storage::record::Record;
@@ -51,7 +52,13 @@ impl Replica {
         };
         match progress {
             Progress::Incomplete => {}
-            Progress::Again => flight.batch.send(&mut cx.out.to_datastore),
+            Progress::Again => {
+                flight.batch.send(&mut cx.out.to_datastore);
+                // No replay can begin between two stages.
+                if flight.batch.opens_marker() {
+                    self.drop_candidate();
+                }
+            }
             Progress::NeedsTransaction => {
                 let mut flight = self.session.finish();
                 self.send_with_marker(&mut flight, cx);
@@ -130,6 +137,10 @@ impl Replica {
         if self.session.is_greeting() && !self.session.is_refused() && !cx.settings.has_memcached() {
             self.session.first_reads.on_lost();
         }
+        self.search = None;
+        if self.reload == Reload::Done {
+            self.reload = Reload::No;
+        }
         if let Some(flight) = self.session.lose() {
             self.executor.limits.on_lost(&flight, cx.now);
             flight.abandon_jobs(Failure::DatastoreLost, cx);
@@ -165,10 +176,10 @@ impl Replica {
         }
         let is_evicted = self.state.eviction.evicts_marker() && found.is_none();
         if !self.markers.is_expected(found) && !is_evicted {
-            self.require_full_resync(ResyncCause::ForeignMarker, cx);
+            self.require_full_resync(found.map_or(ResyncCause::LostMarker, |_| ResyncCause::ForeignMarker), cx);
             cx.out.closes_datastore = true;
             // The batch has met wrong data. Other replicas execute its calls, and the rebuild removes its effects here.
-            if cx.others().next().is_some() {
+            if cx.others().next().is_some() || self.wants_reload() {
                 // The rebuild hides a FLUSHALL from the audit, but the operator must learn of it.
                 cx.counts.shortfalls += u64::from(flush == Some(OutsideFlush::SeveralDatabases));
                 // With an empty entry in the log, the marker claims no write that a rebuild would have to keep.

@@ -53,7 +53,7 @@ fn working_source(after: &Vector, logged: &Vector, view: &View) -> Option<NodeId
 
 impl Replica {
     pub fn require_full_resync(&mut self, why: ResyncCause, cx: &mut Context) {
-        if self.state.phase.is_whole() {
+        if self.state.phase.is_whole() && !self.reloads_for(why, cx) {
             tracing::warn!("this node's replica must be rebuilt: {}", why.text());
             self.leave_phase(Stage::seeking(), self.markers.last().cloned(), cx);
         }
@@ -61,7 +61,7 @@ impl Replica {
 
     /// Returns the sources that need none of this datastore's keys. A replica that returns from a long outage must first copy
     /// the keys that it has missed, and only a complete one gives them.
-    fn current_sources<'a>(&'a self, view: &'a View) -> impl Iterator<Item = (&'a Member, &'a ReplicaReport)> {
+    pub(super) fn current_sources<'a>(&'a self, view: &'a View) -> impl Iterator<Item = (&'a Member, &'a ReplicaReport)> {
         view.sources().filter(|(_, report)| report.has_writes_of(self.state.log.floor()))
     }
 
@@ -104,6 +104,8 @@ impl Replica {
     pub fn leave_phase(&mut self, next: Stage, marker: Option<Marker>, cx: &mut Context) {
         self.state.identity.invalidate_markers();
         self.state.phase.enter(next);
+        self.forget_checkpoint();
+        (self.reload, self.search) = Default::default();
         if self.state.rewind.is_some() {
             self.end_rewind();
             self.window.clear();
@@ -237,6 +239,7 @@ impl Replica {
     pub fn become_whole(&mut self, cx: &mut Context) {
         invariant!(!self.repair.queue.has_tainted(), "a datastore becomes whole only without a wrong value");
         self.state.phase.enter(Stage::Whole);
+        self.forget_checkpoint();
         self.repair.scanned = Scanned::default();
         self.state.log.archive.set_state(FileState::Intact);
         self.state.applied.join(self.state.log.floor());

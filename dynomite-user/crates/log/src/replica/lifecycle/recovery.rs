@@ -8,13 +8,14 @@
 //! | the marker is one decision ahead | taints its keys; the only replica of a datacenter logs their images instead |
 //! | the marker is from before a merge of shards | applies the entries of the log's ancestors first |
 //! | no files, and a sealed marker | continues from the marker |
-//! | the marker is missing, open, too old, or older than a copied key | rebuilds the datastore |
-//! | the marker is from a rebuild whose start the files have lost | rebuilds the datastore |
-//! | the marker has several decisions that the log has lost | rebuilds the datastore |
-//! | the marker is further ahead after a power failure | waits for the entries that other replicas have; or else rebuilds |
+//! | the marker is missing, open, too old, or older than a copied key | replaces the datastore |
+//! | the marker is from a rebuild whose start the files have lost | replaces the datastore |
+//! | the marker has several decisions that the log has lost | replaces the datastore |
+//! | the marker is further ahead after a power failure | waits for the entries that other replicas have; or else replaces it |
 //! | a damaged record, or a marker further ahead otherwise | rebuilds the datastore, and becomes a new incarnation |
 //!
-//! `start` opens the files, and `source` decides which keys a rebuild may replace.
+//! A replica with a checkpoint replaces its datastore by a `reload`, and any other one by a `rebuild`. `start` opens the files, and
+//! `source` decides which keys a rebuild may replace.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,13 +23,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dynomite_protocol::Database;
 use dynomite_protocol::resp::encode;
+use dynomite_protocol::resp::info_fields::value_of;
 use dynomite_ring::TokenSet;
 
+use super::reload::Reload;
+use super::search::Occasion;
 use crate::base::coverage::Branch;
 use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::datastore::batch::Frames;
 use crate::datastore::redis::recorder;
+use crate::model::checkpoint::Reloads;
 use crate::model::effect::{Effects, Kind, Value, integer};
 use crate::model::entry::Entry;
 use crate::model::marker::{Author, Executed, Marker, Place};
@@ -76,7 +81,7 @@ impl Replica {
             &[b"HGET", positions.as_bytes(), written],
             &[b"LRANGE", recorded.as_bytes(), b"1", b"-1"],
             &[b"PEXPIRETIME", positions.as_bytes()],
-            &[b"INFO", b"memory", b"keyspace", b"persistence", b"stats", b"commandstats"],
+            &[b"INFO", b"memory", b"keyspace", b"persistence", b"stats", b"commandstats", b"replication"],
             &[b"CONFIG", b"GET", b"save"],
             &limits::QUESTION,
         ];
@@ -102,13 +107,18 @@ impl Replica {
         let is_meant = self.is_interrupted() && Rule::LostTail.holds();
         let marker = self.markers.last().filter(|one| is_meant && self.state.identity.has_written(one));
         let Some(reached) = marker.map(Marker::reached) else { return false };
-        let has_leader = election.leader(view).is_some() && election.base().term == election.voted();
         let has_more = |report: &ReplicaReport| {
             let is_lacked = |(origin, last): (_, u64)| last.min(report.logged.get(origin)) > log.logged().get(origin);
             log.logged().includes(&report.floor) && reached.iter().any(is_lacked)
         };
-        !has_leader && reached.get(election.base().stream) > election.committed(log)
+        !self.has_current_leader(view) && reached.get(election.base().stream) > election.committed(log)
             || view.reachable().any(|(_, report)| has_more(report))
+    }
+
+    /// Returns true if a leader has told this replica which proposals count.
+    pub fn has_current_leader(&self, view: &View) -> bool {
+        let election = &self.state.election;
+        election.leader(view).is_some() && election.base().term == election.voted()
     }
 
     /// Returns true if a power failure may have left the datastore ahead of the files of a replica that syncs.
@@ -151,9 +161,16 @@ impl Replica {
             self.session.refuse(AHEAD_OF_LOG.to_owned(), cx.now);
             return replies.iter().map(|reply| reply.len()).sum();
         }
+        // A Redis that has restarted since it has loaded the checkpoint is a master again.
+        let is_replica = value_of(&String::from_utf8_lossy(info), "role").is_some_and(|role| role == "slave");
+        if cx.reloads == Reloads::InProgress && is_replica && self.checkpoints.has_one() {
+            self.reload = Reload::Done;
+        }
         self.state.eviction.read_policy(info, &mut cx.view);
         self.executor.limits.on_configuration(limits);
-        if let Some(author) = self.markers.last().and_then(|marker| marker.author).filter(|_| is_first_answer) {
+        if self.reload == Reload::Done {
+            self.on_reloaded(cx);
+        } else if let Some(author) = self.markers.last().and_then(|marker| marker.author).filter(|_| is_first_answer) {
             self.audit.flushes.recall(author.flushes, cx);
         }
         self.audit.on_greeting(info, &self.state.eviction, cx);
@@ -196,6 +213,16 @@ impl Replica {
         let executed = self.state.speculation.executed();
         let (checked, was_whole) = (self.state.applied.clone(), self.state.phase.is_whole());
         self.locate(marker.as_ref(), last_keys.as_ref(), cx);
+        if self.wants_reload() {
+            return replies.iter().map(|reply| reply.len()).sum();
+        }
+        if self.state.phase.is_whole() {
+            self.begin_search(match self.reload {
+                Reload::Done => Occasion::Reloaded,
+                _ if self.state.applied.includes(&checked) && self.state.rewind.is_none() => Occasion::Reconnected,
+                _ => Occasion::WentBack,
+            });
+        }
         if was_whole && !self.state.phase.is_whole() || !self.state.applied.includes(&checked) {
             self.executor.limits.on_restart();
         }
@@ -207,6 +234,7 @@ impl Replica {
         self.state.identity.on_survey(marker.as_ref(), keys > 0 && !(is_newcomer && is_first_answer));
         if keys > 0
             && !cx.settings.has_memcached()
+            && self.reload != Reload::Done
             && let Some(marker) = &marker
             && repeats_flush(self.state.log.beyond(&marker.reached()), marker, self.streams.known())
         {
@@ -271,34 +299,53 @@ impl Replica {
         self.state.log.between(checked, entries).any(|entry| !entry.effects.is_empty() && !is_own(entry))
     }
 
+    /// Returns why no replay can bring a datastore with this marker up to date. `before` leaves out an unlogged own entry.
+    fn diagnose(&self, marker: Option<&Marker>, before: &Vector, view: &View) -> Option<ResyncCause> {
+        let (log, identity) = (&self.state.log, &self.state.identity);
+        let Some(found) = marker.filter(|marker| identity.can_replay_from(marker)) else {
+            let is_foreign = marker.is_some_and(|marker| self.state.is_of_another_cluster(marker, view));
+            return Some(if is_foreign { ResyncCause::ForeignMarker } else { ResyncCause::DataLost });
+        };
+        // Only the lost records may have said which keys are wrong. The files of a checkpoint have them.
+        let hides_wrong_keys = self.is_interrupted() && self.reload != Reload::Done;
+        if !log.logged().includes(before) || hides_wrong_keys && found.author.is_some_and(|one| one.has_wrong_keys) {
+            Some(self.unlogged_writes())
+        } else if identity.has_forgotten_rebuild(found) || self.reload == Reload::Done && !found.is_whole {
+            // After a power failure, the files can still say that the datastore is whole.
+            Some(ResyncCause::UnfinishedRebuild)
+        } else if !before.includes(log.floor()) && !log.archive.reaches(before) {
+            Some(ResyncCause::OldSnapshot)
+        } else {
+            found.author.is_some_and(|author| author.is_open).then_some(ResyncCause::BrokenBatch)
+        }
+    }
+
+    /// Files that are synced have every acknowledged decision, so the further writes of a datastore are not worth keeping.
+    fn unlogged_writes(&self) -> ResyncCause {
+        if self.is_interrupted() { ResyncCause::LostTail } else { ResyncCause::UnloggedWrites }
+    }
+
     /// Sets the position from the marker. `last_keys` are those of `last_batch`.
     fn locate(&mut self, marker: Option<&Marker>, last_keys: Option<&BTreeSet<Bytes>>, cx: &mut Context) {
         let nothing = Marker::default();
-        let found @ Marker { applied, executed, .. } = marker.unwrap_or(&nothing);
+        let Marker { applied, executed, .. } = marker.unwrap_or(&nothing);
         let (stream, checked) = (self.state.stream.origin(), self.state.applied.clone());
-        let is_interrupted = self.is_interrupted();
         let mut before = applied.clone();
         let is_unlogged = applied.get(stream) == self.state.log.logged().get(stream) + 1;
         if is_unlogged {
             before.set(stream, applied.get(stream) - 1);
         }
-        if !self.state.identity.can_replay_from(found) {
-            self.require_full_resync(ResyncCause::DataLost, cx);
-        } else if !self.state.log.logged().includes(&before) {
-            self.require_full_resync(ResyncCause::UnloggedWrites, cx);
-            if !is_interrupted {
+        if let Some(cause) = self.diagnose(marker, &before, cx) {
+            if self.reload == Reload::Done {
+                self.forget_checkpoint();
+            }
+            self.require_full_resync(cause, cx);
+            if cause == ResyncCause::UnloggedWrites {
                 self.renew_incarnation(cx);
             }
-        } else if is_interrupted && found.author.is_some_and(|author| author.has_wrong_keys) {
-            // Only the lost records may have said which keys those are.
-            self.require_full_resync(ResyncCause::UnloggedWrites, cx);
-        } else if self.state.identity.has_forgotten_rebuild(found) {
-            // After a power failure, the files can still say that the datastore is whole.
-            self.require_full_resync(ResyncCause::UnfinishedRebuild, cx);
-        } else if !before.includes(self.state.log.floor()) && !self.state.log.archive.reaches(&before) {
-            self.require_full_resync(ResyncCause::OldSnapshot, cx);
-        } else if found.author.is_some_and(|author| author.is_open) {
-            self.require_full_resync(ResyncCause::BrokenBatch, cx);
+        }
+        if self.wants_reload() {
+            return;
         }
         if Rule::Marker.holds() || !self.state.phase.is_whole() {
             self.state.applied = before.clone();
@@ -319,14 +366,18 @@ impl Replica {
             executed.iter().flat_map(|last| (0..=last.number).rev().map(|number| Executed { number, ..*last }));
         let logged = earlier.find(is_logged);
         self.state.speculation.on_located(logged);
+        // A checkpoint has no open decision, and its replies were read.
+        if self.reload == Reload::Done {
+            return;
+        }
         // The datastore names only the keys of its last decision, and the log may have lost the others.
         if executed
             .zip(logged)
             .is_some_and(|(last, logged)| self.may_have_lost(&last) && last.number > logged.number + 1)
         {
-            self.require_full_resync(ResyncCause::UnloggedWrites, cx);
+            self.require_full_resync(self.unlogged_writes(), cx);
         }
-        if !self.state.phase.is_whole() {
+        if !self.state.phase.is_whole() || self.wants_reload() {
             return;
         }
         let unchecked = self.state.log.beyond(&checked).filter(|entry| entry.is_within(&before));
@@ -368,7 +419,7 @@ impl Replica {
         let Some(first) = entries.iter().find(replaces) else { return };
         self.state.speculation.on_located(Some(Executed { number: first.number - 1, ..last }));
         if self.may_have_lost(&last) && last.number > first.number {
-            return self.require_full_resync(ResyncCause::UnloggedWrites, cx);
+            return self.require_full_resync(self.unlogged_writes(), cx);
         }
         self.mark_last_batch(Cause::WrongValue, self.state.phase.survey().last_keys.clone().as_ref(), cx);
     }

@@ -14,6 +14,7 @@ use dynomite_base::Moment;
 use super::recovery::report_repeated_flush;
 use crate::base::rules::{Rule, invariant};
 use crate::context::Context;
+use crate::model::checkpoint::Reloads;
 use crate::model::marker::Marker;
 use crate::model::position::{GENERATION, NodeId, Origin, Vector};
 use crate::repair::queue::Exit;
@@ -306,7 +307,13 @@ impl Replica {
     }
 
     /// An operator wants this replica's keys to stay, and those of diverged replicas replaced. Returns false if there are none.
+    ///
+    /// A replica that waits for a reload which keeps failing gives up its checkpoint instead.
     pub fn order_to_prevail(&mut self, cx: &mut Context) -> bool {
+        if self.wants_reload() && cx.reloads == Reloads::Blocked {
+            self.forget_checkpoint();
+            return true;
+        }
         let set_aside = cx.reachable().filter_map(|(_, report)| report.history.set_aside.as_ref());
         let mut given_up = Vector::default();
         set_aside.chain(self.rivals.lasting(cx).map(|(_, report)| &report.logged)).for_each(|one| given_up.join(one));

@@ -20,6 +20,7 @@ use crate::repair::losses::Losses;
 use crate::repair::queue::Queue;
 use crate::repair::resync::ResyncCause;
 use crate::replica::Replica;
+use crate::replica::retention::checkpoints::Checkpoints;
 use crate::state::ReplicaState;
 use crate::state::identity::{Identity, OwnStream};
 use crate::state::phase::Phase;
@@ -48,6 +49,10 @@ impl Replica {
             !recovered.is_copy && (recovered.is_closed || state.boot == cx.settings.boot && !recovered.has_zeroed_tail)
         };
         let (is_new, is_complete) = (state.is_none(), state.as_ref().is_some_and(is_complete));
+        // A merged shard is not whole before it has read its marker.
+        let continues = state.as_ref().is_some_and(|state| state.is_whole || !recovered.ancestors.is_empty());
+        let checkpoint = cx.checkpoint.as_ref().filter(|_| continues && !recovered.is_copy);
+        let checkpoints = Checkpoints::new(checkpoint.and_then(|manifest| manifest.start_of(&cx.tokens)));
         let State { origin, voted, base, floor, is_whole, .. } = state.unwrap_or_default();
         let is_own = |key: &Bytes| !is_first || key == FUNCTIONS || cx.is_in_range(key);
         let queue = Queue::recover(dirty.into_iter().filter(|(key, _)| is_own(key)), recovered.stale, cx.now);
@@ -78,7 +83,10 @@ impl Replica {
             feed: Default::default(),
             backlog: Default::default(),
             unconfirmed: Default::default(),
-            checkpoints: Default::default(),
+            stabilities: Default::default(),
+            checkpoints,
+            reload: Default::default(),
+            search: None,
             files: Default::default(),
             syncs: Default::default(),
             window: Default::default(),

@@ -7,6 +7,7 @@ use crate::context::Context;
 use crate::model::marker::Marker;
 use crate::model::position::NodeId;
 use crate::replica::Replica;
+use crate::replica::lifecycle::reload::Reload;
 use crate::storage::ancestors::{Ancestor, Seal};
 use crate::transport::view::View;
 
@@ -24,7 +25,8 @@ impl Replica {
         all
     }
 
-    /// Returns the datastore's marker. One from which the ancestors lead to this log becomes a marker of this log.
+    /// Returns the datastore's marker. One from which the ancestors lead to this log becomes a marker of this log. That of a
+    /// checkpoint becomes a current one, because later copies of keys have only mended what a replay does rightly.
     pub fn translate_marker(&mut self, is_empty: bool, cx: &mut Context) -> Option<Marker> {
         let found = self.markers.last().cloned();
         let Some(mut marker) = self.state.related_marker(found.clone(), is_empty) else { return found };
@@ -34,9 +36,14 @@ impl Replica {
         {
             self.continue_from(&end, cx);
         }
-        let (lineage, ancestors) = (self.state.identity.lineage(), &mut self.state.log.archive.ancestors);
-        ancestors.select(&cx.tokens, lineage);
-        if ancestors.can_replay_from(&marker) {
+        let (lineage, is_reloaded) = (self.state.identity.lineage(), self.reload == Reload::Done);
+        let ancestors = &mut self.state.log.archive.ancestors;
+        ancestors.select(&cx.tokens, lineage, is_reloaded);
+        if is_reloaded && self.state.identity.has_written(&marker) {
+            marker.lineage = lineage;
+        }
+        let ancestors = &self.state.log.archive.ancestors;
+        if ancestors.can_replay_from(&marker, is_reloaded) {
             marker.lineage = lineage;
             // No process may continue a stream from before the merge.
             if let Some(author) = &mut marker.author {

@@ -139,6 +139,7 @@ impl Replica {
         let bytes = self.files.bytes.max(self.files.appended.map_or(0, |before| appended.wrapping_sub(before)));
         let logged = self.state.log.logged().clone();
         self.state.log.archive.begin_file([bytes, self.files.disk_bytes()], logged.clone());
+        self.pin_files(cx);
         let (lacked, pinned) =
             (self.state.log.reduced.extent().map_or(&floor, |extent| &extent.files_from), self.state.pinned_files(cx));
         let files_kept = self.state.log.archive.trim((&floor, &self.state.applied), (lacked, pinned.as_ref()), cx);

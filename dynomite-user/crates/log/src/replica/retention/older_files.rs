@@ -8,6 +8,7 @@ use crate::model::marker::Marker;
 use crate::model::position::Vector;
 use crate::repair::resync::ResyncCause;
 use crate::replica::Replica;
+use crate::replica::lifecycle::reload::Reload;
 use crate::state::ReplicaState;
 use crate::storage::recall::Recall;
 use crate::storage::record::{FilePiece, Recovered};
@@ -26,14 +27,17 @@ impl Replica {
         }
         self.streams.add_known(log.floor());
         log.reduction.on_replay(log.store.floor());
-        if rewind.is_none() {
-            tracing::info!("the datastore lacks more entries than the memory holds, so it gets them from the files");
-            *rewind = Rewind::to(applied, &log.archive).map(Box::new);
-            self.window.clear();
-            self.recall = Recall::default();
+        if rewind.is_some() {
+            return;
         }
+        tracing::info!("the datastore lacks more entries than the memory holds, so it gets them from the files");
+        *rewind = Rewind::to(applied, &log.archive).map(Box::new);
+        self.window.clear();
+        self.recall = Recall::default();
         if rewind.is_none() {
             self.require_full_resync(ResyncCause::Overflow, cx);
+        } else if !self.replay.has_searched(log.floor()) {
+            self.search_files();
         }
     }
 
@@ -49,11 +53,13 @@ impl Replica {
     pub fn ask_for_own_piece(&mut self, cx: &mut Context) {
         let ReplicaState { log, rewind, applied, .. } = &self.state;
         let is_due = |rewind: &&Rewind| self.session.is_established() && rewind.needs_piece(applied, log.floor(), cx);
-        let rewinding = rewind.as_deref().filter(is_due).map(|rewind| &rewind.walk);
+        let rewinding = rewind.as_deref().filter(is_due).map(|rewind| &rewind.walk).filter(|_| !self.is_searching());
+        let rewinding = self.search_walk().or(rewinding);
         let Some(walk) = self.recall.walk().or(rewinding) else { return };
         match walk.next_piece(&log.archive, (cx.bytes_max / 16).clamp(4096, PIECE_BYTES_MAX), cx.id) {
             Some(piece) => cx.out.pieces.push(piece),
             None if self.recall.walk().is_some() => self.recall.give_up(),
+            None if self.search_walk().is_some() => self.end_search_walk(),
             // The deleted file may have had only entries that the datastore has.
             None => {
                 self.end_rewind();
@@ -66,16 +72,21 @@ impl Replica {
         if piece.asker != cx.id {
             return self.backlog.on_file_piece(&mut self.state.log, piece, bytes, cx);
         }
-        let ReplicaState { log, rewind, applied, .. } = &mut self.state;
         if self.recall.walk().is_some() {
-            return self.recall.on_file_piece(piece, bytes, &log.archive, cx);
+            return self.recall.on_file_piece(piece, bytes, &self.state.log.archive, cx);
         }
+        if self.is_searching() {
+            return self.on_searched_piece(piece, bytes, cx);
+        }
+        let ReplicaState { log, rewind, applied, .. } = &mut self.state;
         let Some(rewind) = rewind.as_mut().filter(|rewind| rewind.walk.expects(piece, &log.archive)) else { return };
         let Some(entries) = rewind.walk.read(piece, bytes) else {
             return self.require_full_resync(ResyncCause::Overflow, cx);
         };
         rewind.add(entries.clone(), applied, &mut self.recall, cx);
-        self.check_last_batch(&entries, cx);
+        if self.reload != Reload::Done {
+            self.check_last_batch(&entries, cx);
+        }
     }
 
     /// Returns a number of last files, once, if they have entries that the datastore with this marker lacks and the memory has dropped.
@@ -87,8 +98,9 @@ impl Replica {
                 marker.applied
             }
             Some(marker) if marker.is_whole && ancestors.have_written(&marker) => marker.applied,
-            // The datastore may have restarted before its first save.
-            None if self.state.log.archive.may_restart_from_save() => Vector::default(),
+            None if self.checkpoints.has_one() => return None,
+            // The datastore may have restarted before its first save or checkpoint.
+            None if self.state.log.archive.may_restart_from_save() || view.expects_checkpoints => Vector::default(),
             _ => return None,
         };
         // The replay of an ancestor must see which deadlines this log extends.
@@ -116,7 +128,7 @@ impl Replica {
         let mut starts = self.state.log.archive.files().iter().take_while(|_| self.session.is_down());
         if starts.any(|file| self.state.log.store.take_back(&file.logged, &files.entries, cx.now)) {
             tracing::info!("the datastore has lost writes, which the log takes from its older files");
-            self.checkpoints.clear();
+            self.stabilities.clear();
             self.state.log.reduction.on_replay(&floor);
             // No entry is dropped again before the marker is read.
             self.markers.on_located(self.state.log.floor());

@@ -22,7 +22,7 @@ const RETAINED_BYTES_MAX: usize = 4 << 20;
 
 /// The reports of all replicas at one moment.
 #[derive(Clone)]
-pub struct Checkpoint {
+pub struct Stability {
     at: Moment,
     /// The entries that all had applied.
     everywhere: Vector,
@@ -52,32 +52,33 @@ impl Replica {
         }
         self.repair.hold_back(&mut everywhere);
         if (!self.state.log.floor().includes(&everywhere) || self.state.log.reduced.is_active())
-            && self.checkpoints.back().is_none_or(|last| last.everywhere != everywhere)
+            && self.stabilities.back().is_none_or(|last| last.everywhere != everywhere)
         {
-            self.checkpoints.push_back(Checkpoint { at: cx.now, everywhere: everywhere.clone(), anywhere });
+            self.stabilities.push_back(Stability { at: cx.now, everywhere: everywhere.clone(), anywhere });
         }
         let mut retained = self.state.log.floor().clone();
         if self.state.rewind.is_some() {
             retained.meet(&self.state.applied);
         }
         self.state.log.archive.retain_from(&retained, cx);
+        self.pin_files(cx);
         let archive = &self.state.log.archive;
         if !archive.ancestors.all().is_empty() && !archive.needs_ancestors(&retained, &self.state.applied) {
             self.files.begin_soon();
         }
         let is_large = self.state.log.memory() > RETAINED_BYTES_MAX.min(cx.bytes_max / 2);
         let retention = if is_large { Duration::ZERO } else { cx.settings.retention };
-        let is_due = |one: &Checkpoint| cx.now.since(one.at) >= retention && self.state.applied.includes(&one.anywhere);
-        if let Some(at) = self.checkpoints.iter().rposition(is_due)
-            && let Some(mut checkpoint) = self.checkpoints.drain(..=at).next_back()
+        let is_due = |one: &Stability| cx.now.since(one.at) >= retention && self.state.applied.includes(&one.anywhere);
+        if let Some(at) = self.stabilities.iter().rposition(is_due)
+            && let Some(mut stability) = self.stabilities.drain(..=at).next_back()
         {
-            checkpoint.everywhere.meet(&everywhere);
+            stability.everywhere.meet(&everywhere);
             invariant!(
-                self.markers.stored().includes(&checkpoint.everywhere),
+                self.markers.stored().includes(&stability.everywhere),
                 "a stable entry is dropped only after the marker has it"
             );
-            self.state.log.store.drop_to(&checkpoint.everywhere);
-            self.state.log.reduced.on_stable(&checkpoint.everywhere, self.state.log.store.floor());
+            self.state.log.store.drop_to(&stability.everywhere);
+            self.state.log.reduced.on_stable(&stability.everywhere, self.state.log.store.floor());
         }
         let oldest = self.state.log.waiting_since(self.state.log.floor());
         if !self.state.log.overflows(self.paces_fetches(cx), cx) {

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::checkpoint::Saving;
 use crate::model::clocks::Reading;
 use crate::model::entry::{Entry, Term};
 use crate::model::fault::Fault;
@@ -67,6 +68,8 @@ pub(crate) struct ReplicaReport {
     /// The entries that its disk has. `None`: it has all, or the replica does not sync.
     #[serde(skip)]
     pub synced: Option<Vector>,
+    #[serde(skip)]
+    pub saving: Saving,
 }
 
 impl ReplicaReport {
