@@ -130,6 +130,7 @@ pub fn run(loaded: LoadedConfig, mut options: RunOptions) -> anyhow::Result<Ende
     state_directory::prepare(&config);
     let mut seeds = seeds::find(&mut config, takeover.is_none())?;
     preflight::check_plain(&config, options.embedded_datastore)?;
+    preflight::check_room(&config)?;
     if has_default_fill && takeover.is_none() && !options.embedded_datastore {
         config.fill_empty_datastore |= preflight::divides_only_copy(&config);
     }

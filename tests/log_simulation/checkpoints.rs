@@ -7,7 +7,7 @@ use crate::histories::{QUORUM, cluster, isolate, status, values, with_and_withou
 use crate::shards::{HALF, ask, fill, keys, start};
 use crate::world::World;
 
-fn with_checkpoints(mut world: World) -> World {
+pub fn with_checkpoints(mut world: World) -> World {
     world.restart_all(|node| node.takes_checkpoints = true);
     world.run(4000);
     assert!(world.members().into_iter().all(|at| world.nodes[at].has_checkpoint()));
@@ -25,7 +25,7 @@ fn count(world: &World, of: fn(dynomite_log::Counts) -> u64) -> u64 {
     world.members().into_iter().map(|at| of(status(world, at).counts)).sum()
 }
 
-fn has_loss(world: &World) -> bool {
+pub fn has_loss(world: &World) -> bool {
     world.members().into_iter().any(|at| status(world, at).loss.entries > 0)
 }
 
@@ -90,7 +90,8 @@ fn writes_fail_when_the_files_that_a_checkpoint_needs_fill_their_room() {
     world.nodes.iter_mut().for_each(|node| node.refuses_checkpoints = true);
     let line = format!("{QUORUM};SET filler {}", "x".repeat(100_000));
     let accepted = (0..40).take_while(|client| ask(&mut world, 0, *client, &line) == "+OK\r\n+OK\r\n").count();
-    assert!((18..25).contains(&accepted) && status(&world, 0).is_full, "{accepted}");
+    let kilobytes = world.nodes[0].files.bytes() >> 10;
+    assert!(accepted < 40 && status(&world, 0).is_full && (2048..2400).contains(&kilobytes), "{accepted} {kilobytes}");
     assert_eq!(status(&world, 0).checkpoint.trouble.unwrap(), "no checkpoint can be taken: it cannot fork");
     world.nodes.iter_mut().for_each(|node| node.refuses_checkpoints = false);
     world.run(8000);
@@ -103,7 +104,7 @@ fn keys_that_were_renewed_after_the_last_save_outlive_their_old_deadlines() {
         let case = || {
             let mut world = with_checkpoints(cluster(&[3], false));
             let timed = "SET kept 1 PX 9000;SET sliding 1 PX 9000;SET ended 1 PX 9000;SET source1 1 PX 9000";
-            ask(&mut world, 0, 0, &format!("{QUORUM};{timed};SET again 5 PX 2000"));
+            ask(&mut world, 0, 0, &format!("{QUORUM};{timed};SET again 5 PX 1800"));
             take_checkpoints(&mut world);
             let saves = if has_saves { save(&world) } else { Vec::new() };
             ask(&mut world, 0, 0, "SET late 1 PX 9000;INCR again;PEXPIRE again 9000");
@@ -116,7 +117,11 @@ fn keys_that_were_renewed_after_the_last_save_outlive_their_old_deadlines() {
             (names.map(|key| values(&mut world, key).concat()), has_loss(&world))
         };
         let [with, without] = with_and_without(Rule::Revival, case);
-        assert_eq!(with, (["111", "111", "111", "111", "111", "", ""].map(String::from), false), "{has_saves} {rounds}");
+        assert_eq!(
+            with,
+            (["111", "111", "111", "111", "111", "", ""].map(String::from), false),
+            "{has_saves} {rounds}"
+        );
         assert_eq!(without.0[..3], ["", "", "111"], "{has_saves} {rounds}");
     }
 }
@@ -161,18 +166,21 @@ fn a_flush_of_all_datastores_is_undone() {
 fn a_key_that_is_copied_during_a_checkpoint_is_right_after_a_reload() {
     let case = || {
         let mut world = with_checkpoints(cluster(&[3], false));
-        ask(&mut world, 0, 0, "SET k 1 PX 1200");
-        isolate(&mut world, 2);
-        assert_eq!(ask(&mut world, 0, 0, "PERSIST k"), ":1\r\n");
+        let leader = world.leader().unwrap();
+        let late = (leader + 1) % 3;
+        ask(&mut world, leader, 0, "SET k 1 PX 1200");
+        isolate(&mut world, late);
+        assert_eq!(ask(&mut world, leader, 0, "PERSIST k"), ":1\r\n");
         world.run(1000);
-        world.nodes[2].writer.as_mut().unwrap().order_checkpoint();
-        while world.nodes[2].files.rdb_files.len() < 2 {
+        world.nodes[late].checkpoint_millis = 1500;
+        world.nodes[late].writer.as_mut().unwrap().order_checkpoint();
+        while world.nodes[late].files.rdb_files.len() < 2 {
             world.step();
         }
         world.cuts.clear();
-        assert_eq!((keys(&mut world), status(&world, 2).counts.checkpoints), (vec!["k".to_owned()], 2));
-        isolate(&mut world, 2);
-        world.empty_datastore(2);
+        assert_eq!((keys(&mut world), status(&world, late).counts.checkpoints), (vec!["k".to_owned()], 2));
+        isolate(&mut world, late);
+        world.empty_datastore(late);
         world.run(3000);
         values(&mut world, "k").concat()
     };
@@ -192,7 +200,11 @@ fn a_reload_that_is_cut_short_begins_again() {
             world.step();
         }
         world.run(delay);
-        if kills_node { world.restart_all(|_| ()) } else { world.restart_datastore(0) }
+        if kills_node {
+            world.restart_all(|_| ())
+        } else {
+            world.restart_datastore(0)
+        }
         keys(&mut world);
         assert_eq!(ask(&mut world, 0, 1, "TTL k;INCR k"), ":-1\r\n:3\r\n", "after {delay} ms, {kills_node}");
     }
@@ -217,12 +229,13 @@ fn a_datastore_that_cannot_be_reloaded_is_rebuilt_and_without_a_source_it_waits(
 #[test]
 fn an_operator_can_give_up_checkpoints_that_no_datastore_can_get() {
     let mut world = with_checkpoints(cluster(&[3], false));
+    fill(&mut world);
     write(&mut world, 40);
     world.nodes.iter_mut().for_each(|node| node.refuses_reloads = true);
     (0..3).for_each(|at| world.empty_datastore(at));
     world.run(2000);
     assert!(world.nodes.iter_mut().all(|node| node.writer.as_mut().unwrap().resolve()));
-    assert_eq!((keys(&mut world).len(), has_loss(&world)), (0, true));
+    assert_eq!((keys(&mut world).contains(&"k1".to_owned()), has_loss(&world)), (false, true));
 }
 
 #[test]
@@ -230,9 +243,13 @@ fn keys_that_have_moved_in_every_rack_survive_a_restart_of_all_datastores() {
     let case = || {
         let mut world = with_checkpoints(start(&[&[0], &[0], &[0]]));
         fill(&mut world);
+        world.run(5000);
         world.nodes.iter_mut().for_each(|node| node.checkpoint_millis = 3000);
         [0, 2, 4].into_iter().for_each(|at| world.join(at, vec![HALF]));
-        while [0, 2, 4].iter().any(|at| status(&world, *at).counts.keys_deleted == 0 || status(&world, *at).shards_held > 0) {
+        while [0, 2, 4]
+            .iter()
+            .any(|at| status(&world, *at).counts.keys_deleted == 0 || status(&world, *at).shards_held > 0)
+        {
             world.run(20);
         }
         world.run(200);

@@ -194,7 +194,9 @@ pub fn inject(fault: Fault, at: usize, world: &mut World) {
             node.sync_millis = node.sync_millis % SLOW_SYNC + SLOW_SYNC * world.random.u64(1..15);
         }
         Fault::Blackout => world.members().into_iter().for_each(|at| inject(Fault::PowerFailure, at, world)),
-        Fault::DatastoresRestart => world.members().into_iter().for_each(|at| inject(Fault::DatastoreEmptied, at, world)),
+        Fault::DatastoresRestart => {
+            world.members().into_iter().for_each(|at| inject(Fault::DatastoreEmptied, at, world))
+        }
         Fault::FlushMarker => {
             let nodes = if world.random.bool() { at..at + 1 } else { 0..count };
             nodes.for_each(|at| match &mut world.nodes[at].memcached {

@@ -63,7 +63,8 @@ const SHARES: &[(Feature, u8)] = &[
     (Feature::ClockJumps, 6),
 ];
 /// The same for the further features of seeds whose replicas can sync.
-const SHARES_WITH_SYNCS: &[(Feature, u8)] = &[(Feature::Blackouts, 20), (Feature::Relaxed, 15), (Feature::NoCheckpoints, 10)];
+const SHARES_WITH_SYNCS: &[(Feature, u8)] =
+    &[(Feature::Blackouts, 20), (Feature::Relaxed, 15), (Feature::NoCheckpoints, 10)];
 
 /// The checks of `clients` know only the loss of one host in an episode.
 const BEYOND_FIXED_KEYS: &[Feature] = &[

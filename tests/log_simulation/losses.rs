@@ -224,8 +224,9 @@ impl Losses {
     }
 
     fn is_lost_in(&self, episode: &Episode, request: &Request) -> bool {
-        let near =
-            || episode.losses.iter().filter(|loss| loss.datacenter == request.datacenter && loss.lost.may_take(request));
+        let near = || {
+            episode.losses.iter().filter(|loss| loss.datacenter == request.datacenter && loss.lost.may_take(request))
+        };
         let taking = episode.losses.iter().filter(|loss| loss.lost.may_take(request));
         let all_racks = taking.map(|loss| loss.rack).collect::<BTreeSet<_>>().len();
         let loses_data = episode.losses.iter().any(|loss| loss.lost.data);

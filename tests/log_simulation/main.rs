@@ -27,6 +27,8 @@ mod conflicts;
 #[cfg(test)]
 mod copies;
 mod cost;
+#[cfg(test)]
+mod datacenters;
 mod datastore;
 #[cfg(test)]
 mod deletions;

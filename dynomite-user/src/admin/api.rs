@@ -222,6 +222,8 @@ documents! {
         checkpoint_bytes: u64, checkpoint_trouble: Option<String>, reloading: bool,
         /// How much of their room the entries take that another replica lacks, and whether some of them are dropped.
         backlog_percent: u64, overflowed: bool,
+        /// When the files for another datacenter will fill their room. 0: the node keeps none for it.
+        full_in_seconds: u64,
         rebuilding: bool, state_code: LogCode, full: bool,
         /// The shards that the node keeps for their new owners.
         shards_held: u64 }

@@ -30,6 +30,7 @@ const BALANCE_BYTES: u64 = 64 << 20;
 const MEMORY_PERCENT: u64 = 90;
 const REDUCED_PERCENT: u64 = 50;
 const BACKLOG_PERCENT: u64 = 80;
+const FOR_DATACENTER: &str = "bring back or remove the missing datacenter, or enlarge the disk of state_directory";
 /// A datastore is slow if it was so in this many of the last ten seconds.
 const SLOW_SECONDS: usize = 6;
 /// Clocks that are synchronized differ by far less.
@@ -301,7 +302,8 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
             } else if log.checkpoint_bytes > 0 {
                 found.warning(address, why, "remove the cause, before the files of the log fill half of their disk");
             } else {
-                let finding = format!("{why}; so its keys survive a restart of all datastores only as far as those save them");
+                let finding =
+                    format!("{why}; so its keys survive a restart of all datastores only as far as those save them");
                 found.warning(address, finding, "remove the cause, or give the datastore an AOF");
             }
         }
@@ -310,7 +312,10 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
             found.problem(address, finding, "read the node's log, and upgrade that datastore or delete the keys");
         }
         if log.full {
-            let action = "bring back any missing replica; if none is missing, lower the load or raise log_bytes_max";
+            let action = match log.full_in_seconds {
+                0 => "bring back any missing replica; if none is missing, lower the load or raise log_bytes_max",
+                _ => FOR_DATACENTER,
+            };
             found.problem(address, "its log is full, so writes wait, and fail after their timeout", action);
         } else if is_awaited_only_by_copies(member, reports) && log.overflowed {
             // The replicas are back, and their progress has its own lines.
@@ -321,6 +326,15 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
                 finding,
                 "bring back or replace the missing replicas, and wait until they have caught up",
             );
+        } else if log.full_in_seconds > 0 && !is_awaited_only_by_copies(member, reports) {
+            let time = duration(log.full_in_seconds);
+            let finding = format!(
+                "the writes that another datacenter lacks will fill its disk in about {time}, and then writes fail"
+            );
+            match log.backlog_percent >= BACKLOG_PERCENT {
+                true => found.problem(address, finding, FOR_DATACENTER),
+                false => found.warning(address, finding, FOR_DATACENTER),
+            }
         } else if log.backlog_percent >= BACKLOG_PERCENT {
             let finding = format!("the entries that another replica lacks fill {} % of its log", log.backlog_percent);
             if is_awaited_only_by_copies(member, reports) {

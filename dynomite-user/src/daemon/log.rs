@@ -9,6 +9,7 @@ mod own_calls;
 pub mod own_keys;
 mod reloads;
 pub mod resolution;
+pub mod room;
 mod saved_scripts;
 mod shown;
 mod snapshots;
@@ -153,6 +154,10 @@ impl ModeEnvironment for Cluster {
     fn try_log_files(&self) -> io::Result<()> {
         let files = state_file::path(&self.config, "log");
         if files.is_dir() { Ok(()) } else { fs::create_dir(&files).and_then(|()| fs::remove_dir(&files)) }
+    }
+
+    fn shortage_of_room(&self) -> Option<String> {
+        room::shortage(&self.config)
     }
 
     fn delete_log_files(&self) -> io::Result<()> {

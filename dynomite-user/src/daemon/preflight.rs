@@ -34,6 +34,14 @@ pub fn check_plain(config: &Config, is_embedded: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Stops a rolling upgrade at its first node if that has no room for checkpoints.
+pub fn check_room(config: &Config) -> anyhow::Result<()> {
+    match log::room::is_upgraded(config).then(|| log::room::shortage(config)).flatten() {
+        Some(why) => bail!("{why}; nothing was changed: enlarge that disk, or start the previous release"),
+        None => Ok(()),
+    }
+}
+
 /// Returns true if this node is new to a cluster with one rack that has keys. No replica could supply those keys later.
 pub fn divides_only_copy(config: &Config) -> bool {
     let own_rack = (&config.datacenter, &config.rack);

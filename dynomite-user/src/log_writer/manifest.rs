@@ -15,6 +15,10 @@ pub fn rdb_path(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{NAME}-{number:016x}.rdb"))
 }
 
+pub fn has_manifest(directory: &Path) -> bool {
+    directory.join(NAME).exists()
+}
+
 /// Returns the manifest if its RDB file is there, and deletes all other RDB files.
 pub fn open(directory: &Path) -> io::Result<Option<Manifest>> {
     let bytes = match fs::read(directory.join(NAME)) {
@@ -26,9 +30,13 @@ pub fn open(directory: &Path) -> io::Result<Option<Manifest>> {
     };
     let manifest = bytes.as_deref().and_then(Manifest::decode).filter(has_file);
     if bytes.is_some() && manifest.is_none() {
-        tracing::warn!("the checkpoint in {} is damaged or incomplete, so the node takes a new one", directory.display());
+        tracing::warn!(
+            "the checkpoint in {} is damaged or incomplete, so the node takes a new one",
+            directory.display()
+        );
     }
-    let number_of = |name: &str| u64::from_str_radix(name.strip_prefix(NAME)?.strip_prefix('-')?.strip_suffix(".rdb")?, 16).ok();
+    let number_of =
+        |name: &str| u64::from_str_radix(name.strip_prefix(NAME)?.strip_prefix('-')?.strip_suffix(".rdb")?, 16).ok();
     for number in numbers_in(directory, number_of)? {
         if manifest.as_ref().is_none_or(|one| one.file.number != number) {
             fs::remove_file(rdb_path(directory, number))?;
@@ -47,7 +55,8 @@ pub fn store(directory: &Path, manifest: Option<&Manifest>) -> io::Result<()> {
             file.sync_data()?;
             fs::rename(new, path)?;
         }
-        None => fs::remove_file(path).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?,
+        None => fs::remove_file(path)
+            .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?,
     }
     File::open(directory)?.sync_all()
 }

@@ -35,7 +35,7 @@ use alarms::AlarmTimers;
 use files::Files;
 pub use handle::{Checkpointer, Command, Inbox, Options, Prepared, Surroundings, prepare};
 use links::{FIRST_TOKEN, Links};
-pub use manifest::rdb_path;
+pub use manifest::{has_manifest, rdb_path};
 use pipe::Pipe;
 use station::Station;
 
@@ -318,7 +318,12 @@ impl Thread {
         let (limits, room) = (self.surroundings.limits(), self.files.as_ref().map_or(u64::MAX, Files::room));
         // The files have all entries of the memory, so a small disk limits both.
         let memory = limits.memory.min(room.max(ROOM_BYTES_MIN) as usize);
-        self.writer.set_limits(Limits { disk: limits.disk.min(room), room: room.max(ROOM_BYTES_MIN), memory, ..limits });
+        self.writer.set_limits(Limits {
+            disk: limits.disk.min(room),
+            room: room.max(ROOM_BYTES_MIN),
+            memory,
+            ..limits
+        });
         self.follow_checkpoints();
         self.writer.set_willing(self.surroundings.is_willing());
         self.writer.set_facts(self.surroundings.facts());

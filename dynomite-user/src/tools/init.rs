@@ -17,13 +17,13 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use dynomite_cluster::seeds::list;
 
-use self::plan::{Bind, Datastore, EVICTION, FORMAT, Plan, PlannedNode, Start, Workload};
+use self::plan::{Bind, Datastore, FORMAT, Plan, PlannedNode, Start, Workload};
 use self::secrets::{Rotation, RotationStep, Secrets};
 use super::say;
 use crate::admin::status;
 use crate::daemon::{members, state_file};
-use crate::{config, private_files};
 use crate::random_text::random_hex;
+use crate::{config, private_files};
 
 #[derive(clap::Args, Clone, Debug, PartialEq, Eq)]
 pub struct Args {
@@ -335,7 +335,7 @@ fn node_files(
     members::topology(&config).map_err(joined)?;
 
     let mut files = vec![("dynomite.yml", configuration), ("seeds", seeds.to_owned())];
-    files.extend(plan.evicts().then(|| ("redis.conf", EVICTION.to_owned())));
+    files.extend(plan.datastore_settings().map(|settings| ("redis.conf", settings.to_owned())));
     files.extend(secrets.files_of(node)?);
     Ok(files.into_iter().map(|(name, text)| (Path::new(&node.host).join(name), text)).collect())
 }

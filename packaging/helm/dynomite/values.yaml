@@ -43,7 +43,8 @@ fastPath: false
 resources:
   requests: {cpu: 500m, memory: 1Gi}
   limits: {memory: 1Gi}
-# The volume for the replication log, which takes at most half of it.
+# The volume for the replication log, which takes at most half of it. A store also keeps its checkpoints there, and needs about
+# three times the size of its RDB file.
 storage:
   size: 16Gi
   className: ""

@@ -63,7 +63,8 @@ fn datastores_without_persistence_restart_and_lose_no_key() {
         cluster.until_equal();
         assert_eq!((figures(&cluster, "keys_copied"), figures(&cluster, "lost_entries")), (copied, vec![0; 3]));
         for (member, mut datastore) in cluster.members.iter().zip(cluster.datastores()) {
-            let settings = ["masterauth", "repl-diskless-load"].map(|name| datastore.ask(&format!("CONFIG GET {name}")));
+            let settings =
+                ["masterauth", "repl-diskless-load"].map(|name| datastore.ask(&format!("CONFIG GET {name}")));
             assert_eq!(settings.map(|reply| reply.elements()[1].text()), ["", "disabled"]);
             until("only the last checkpoint stays", || rdb_files(&member.node).len() == 1);
         }
@@ -81,7 +82,9 @@ fn sessions_that_were_renewed_after_the_last_save_outlive_the_death_of_all_proce
         let end = now(&mut cluster.datastores()[0]) + 12;
         let create = |prefix: &'static str| {
             let fields = [format!("HSET {prefix} f 1 g 2"), format!("HEXPIREAT {prefix} {end} FIELDS 2 f g")];
-            (0..100).map(move |key| format!("SET {prefix}{key} 1 EXAT {end}")).chain(fields.into_iter().filter(|_| has_fields))
+            (0..100)
+                .map(move |key| format!("SET {prefix}{key} 1 EXAT {end}"))
+                .chain(fields.into_iter().filter(|_| has_fields))
         };
         run_all(&mut client, ["SELECT 3".to_owned()].into_iter().chain(create("saved")));
         renew_checkpoints(&cluster);
@@ -95,6 +98,7 @@ fn sessions_that_were_renewed_after_the_last_save_outlive_the_death_of_all_proce
         until("the old deadline has passed", || now(&mut cluster.datastores()[0]) > end);
         restart_datastores(&mut cluster);
         cluster.members.iter_mut().for_each(|member| member.node.launch());
+        cluster.until_connected();
         cluster.until_led();
         for mut client in cluster.datastores().into_iter().chain([cluster.client(2)]) {
             assert_eq!(client.ask("SELECT 3"), Value::ok());
@@ -102,7 +106,8 @@ fn sessions_that_were_renewed_after_the_last_save_outlive_the_death_of_all_proce
                 let left = (0..100).map(|key| client.ask(&format!("TTL {prefix}{key}")).integer().unwrap());
                 let left: Vec<i64> = left.collect();
                 assert!(left[0] == -2 && left[1..].iter().all(|left| (3500..=3600).contains(left)), "{left:?}");
-                let fields: Vec<String> = client.ask(&format!("HKEYS {prefix}")).elements().iter().map(Value::text).collect();
+                let fields: Vec<String> =
+                    client.ask(&format!("HKEYS {prefix}")).elements().iter().map(Value::text).collect();
                 assert_eq!(fields, ["f"][..usize::from(has_fields)], "{prefix}");
             }
         }
@@ -119,13 +124,16 @@ fn a_flush_of_all_datastores_is_undone() {
         cluster.datastores().iter_mut().for_each(|datastore| assert_eq!(datastore.ask(flush), Value::ok()));
         until("the datastores are reloaded", || figures(&cluster, "reloads") == [reloads; 3]);
         cluster.until_led();
-        assert_eq!((cluster.client(0).ask("DBSIZE"), figures(&cluster, "lost_entries")), (Value::Integer(100), vec![0; 3]));
+        assert_eq!(
+            (cluster.client(0).ask("DBSIZE"), figures(&cluster, "lost_entries")),
+            (Value::Integer(100), vec![0; 3])
+        );
     }
 }
 
 #[test]
 fn a_node_that_dies_during_a_reload_ends_it_and_the_port_serves_no_other_client() {
-    let Some(mut cluster) = start_store(Shape::log(1, 1, 1)) else { return };
+    let Some(mut cluster) = start_store(Shape::redis(1, 1, 1).line("replication: log")) else { return };
     run_all(&mut cluster.client(0), (0..300).map(|key| format!("SET k{key} {key}")));
     renew_checkpoints(&cluster);
     // The datastore takes three seconds for the file, and answers meanwhile.
@@ -161,10 +169,15 @@ fn a_damaged_checkpoint_is_not_loaded_and_the_datastore_is_rebuilt() {
     bytes[20] ^= 1;
     std::fs::write(path, bytes).unwrap();
     cluster.members[2].datastore.as_mut().unwrap().restart();
-    until("the node names the file", || cluster.members[2].node.log().contains(&format!("{} is damaged", path.display())));
+    until("the node names the file", || {
+        cluster.members[2].node.log().contains(&format!("{} is damaged", path.display()))
+    });
     cluster.until_equal();
     cluster.until_checkpoints();
-    assert_eq!((figures(&cluster, "reloads"), cluster.datastores()[2].ask("DBSIZE")), (vec![0; 3], Value::Integer(100)));
+    assert_eq!(
+        (figures(&cluster, "reloads"), cluster.datastores()[2].ask("DBSIZE")),
+        (vec![0; 3], Value::Integer(100))
+    );
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dynomite_tests::boot::daemon_in;
 use dynomite_tests::need::{need, skip};
 use dynomite_tests::resp::words;
-use dynomite_tests::{Client, Cluster, Random, Shape, Value, random, until};
+use dynomite_tests::{Client, Cluster, Node, Random, Shape, random, until};
 use tempfile::TempDir;
 
 use super::log_rings::at_quorum;
@@ -99,7 +99,8 @@ fn lost_in_cuts(durability: &str, cuts: usize, has_absent: impl Fn(usize) -> boo
         // Every third time the power fails again, while the datastores are reloaded.
         if cut % 3 == 2 {
             cluster.members.iter_mut().for_each(|member| member.node.launch());
-            until("a reload has begun", || cluster.members.iter().any(|one| one.node.log_figures()["reloading"] == 1 || one.node.log_figures()["reloads"] == 1));
+            let has_begun = |node: &Node| ["reloading", "reloads"].iter().any(|name| node.try_stat(name) > Some(0));
+            until("a reload has begun", || cluster.members.iter().any(|member| has_begun(&member.node)));
             cluster.members.iter_mut().for_each(|member| member.node.kill());
             cluster.members.iter_mut().for_each(|member| member.datastore.as_mut().unwrap().restart());
             disk.cut_power();

@@ -30,7 +30,9 @@ impl Checkpointer {
 impl World {
     pub(super) fn run_checkpointer(&mut self, at: usize) {
         let (millis, node) = (self.wall_millis(at), &mut self.nodes[at]);
-        let (Some(writer), own) = (node.writer.as_mut().filter(|one| one.is_open()), &mut node.checkpointer) else { return };
+        let (Some(writer), own) = (node.writer.as_mut().filter(|one| one.is_open()), &mut node.checkpointer) else {
+            return;
+        };
         if node.checkpoint_period > 0 && (self.now + 300 * at as u64).is_multiple_of(node.checkpoint_period) {
             writer.order_checkpoint();
         }

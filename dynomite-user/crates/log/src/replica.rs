@@ -45,6 +45,7 @@ use self::lifecycle::reload::Reload;
 use self::lifecycle::retirement::Retirement;
 use self::lifecycle::search::Search;
 use self::retention::checkpoints::Checkpoints;
+use self::retention::datacenters::Levels;
 use self::retention::files::Files;
 use self::retention::syncs::Syncs;
 use self::retention::truncation::Stability;
@@ -91,6 +92,7 @@ pub struct Replica {
     files: Files,
     syncs: Syncs,
     checkpoints: Checkpoints,
+    levels: Levels,
     reload: Reload,
 
     window: Window,

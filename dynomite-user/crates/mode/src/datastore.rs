@@ -52,7 +52,7 @@ pub fn content(cluster: &dyn ModeEnvironment) -> io::Result<Content> {
     })
 }
 
-/// Returns which of the commands that the log needs the datastore refuses.
+/// Returns which of the commands that the log needs the datastore refuses, or that its checkpoints would have no room.
 pub fn refusal(cluster: &dyn ModeEnvironment) -> io::Result<Option<String>> {
     if cluster.has_memcached() {
         return Ok(memcached::server(cluster)?.refusal);
@@ -75,7 +75,7 @@ pub fn refusal(cluster: &dyn ModeEnvironment) -> io::Result<Option<String>> {
             return refusal(line.split(' ').next().unwrap_or(line));
         }
     }
-    Ok(None)
+    Ok(cluster.shortage_of_room())
 }
 
 fn ask(datastore: &mut Conversation, line: &str) -> io::Result<Vec<u8>> {

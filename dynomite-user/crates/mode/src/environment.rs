@@ -49,6 +49,10 @@ pub trait ModeEnvironment: ClusterEnvironment {
     fn has_log_files(&self) -> bool;
     /// Fails if the log's directory cannot be created.
     fn try_log_files(&self) -> io::Result<()>;
+    /// Says how much room that directory lacks for the checkpoints of the datastore.
+    fn shortage_of_room(&self) -> Option<String> {
+        None
+    }
     fn delete_log_files(&self) -> io::Result<()>;
     fn has_note(&self, note: Note) -> bool;
     /// Writes or deletes a note. Does nothing before the log has files.

@@ -168,6 +168,7 @@ impl LogStatus {
             lost_in_conflicts: log["lost_in"] == "conflicts",
             reduced_percent: log["reduced_percent"].as_u64().unwrap_or(0),
             backlog_percent: log["backlog_percent"].as_u64().unwrap_or(0),
+            full_in_seconds: log["full_in_seconds"].as_u64().unwrap_or(0),
             overflowed: log["overflowed"] == 1,
             rebuilding: log["rebuilding"] == 1,
             keys_stale: log["keys_stale"].as_u64().unwrap_or(0),

@@ -53,7 +53,8 @@ struct Worker {
 pub fn start(cluster: Arc<Cluster>) -> Checkpointer {
     let ((orders, received), (answer, answers), is_wanted) = (channel(), channel(), Arc::new(()));
     let directory = state_file::path(&cluster.config, "log");
-    let worker = Worker { cluster, directory, is_wanted: Arc::downgrade(&is_wanted), reload: None, may_be_replica: true };
+    let worker =
+        Worker { cluster, directory, is_wanted: Arc::downgrade(&is_wanted), reload: None, may_be_replica: true };
     let thread = std::thread::Builder::new().name("checkpoints".to_owned());
     thread.spawn(move || worker.run(&received, &answer)).expect("the thread of the checkpoints can be started");
     Checkpointer { orders, answers, _is_wanted: is_wanted }
@@ -120,7 +121,8 @@ impl Worker {
         let greet = |worker: &Worker| {
             let mut datastore = worker.connect()?;
             // A datastore that loads its own file answers INFO, and refuses PING.
-            let process = value_of(&datastore.ask(&["PING"]).and_then(|_| datastore.ask(&["INFO", "server"]))?, "run_id");
+            let process =
+                value_of(&datastore.ask(&["PING"]).and_then(|_| datastore.ask(&["INFO", "server"]))?, "run_id");
             io::Result::Ok((datastore, process))
         };
         let (mut datastore, process) = match greet(self) {
@@ -140,7 +142,8 @@ impl Worker {
         self.prepare_reload(datastore)?;
         let (config, path) = (&self.cluster.config, rdb_path(&self.directory, number));
         let fetch = || {
-            let mut sink = Sink { file: private_files::create(&path)?, worker: self, crc32: Default::default(), bytes: 0 };
+            let mut sink =
+                Sink { file: private_files::create(&path)?, worker: self, crc32: Default::default(), bytes: 0 };
             sink.check_room()?;
             let stream = conversation::datastore_stream(config, &config.datastore.address, rdb::TIMEOUT)?;
             rdb::fetch(config, BufReader::new(stream), &mut sink)?;
@@ -193,7 +196,8 @@ impl Worker {
         if self.cluster.config.has_datastore_tls() && !address.is_loopback() {
             bail!(Impossible("the datastore is on another host and has TLS, which a reload would lack".to_owned()));
         }
-        let why = |_| Impossible(format!("the datastore knows this node as {address}, which is no address of its host"));
+        let why =
+            |_| Impossible(format!("the datastore knows this node as {address}, which is no address of its host"));
         Ok(TcpListener::bind((address, 0)).map_err(why)?)
     }
 
@@ -202,12 +206,14 @@ impl Worker {
         let settings = self.cluster.log_settings();
         let (databases, own, own_keys) = (self.databases(), settings.own_database(), settings.own_key(""));
         let info = datastore.ask(&["INFO", "keyspace"])?;
-        let is_foreign = |(number, keys): &(u32, u64)| *keys > 0 && *number != own && databases.of_datastore(*number).is_none();
+        let is_foreign =
+            |(number, keys): &(u32, u64)| *keys > 0 && *number != own && databases.of_datastore(*number).is_none();
         if let Some((number, _)) = keyspace(&info).find(is_foreign) {
             return Ok(Some(number));
         }
         let is_own = |key: &Vec<u8>| {
-            key.starts_with(own_keys.as_bytes()) || key.starts_with(b"dyn_o_mite:") && !key.starts_with(OWN_KEYS.as_bytes())
+            key.starts_with(own_keys.as_bytes())
+                || key.starts_with(b"dyn_o_mite:") && !key.starts_with(OWN_KEYS.as_bytes())
         };
         datastore.ask(&["SELECT", &own.to_string()])?;
         let mut cursor = b"0".to_vec();
@@ -233,7 +239,10 @@ impl Sink<'_> {
     fn check_room(&self) -> anyhow::Result<()> {
         let disk = rustix::fs::fstatvfs(&self.file)?;
         let (directory, megabytes) = (self.worker.directory.display(), (self.bytes + RESERVE_BYTES) >> 20);
-        ensure!(disk.f_bavail.saturating_mul(disk.f_frsize) >= RESERVE_BYTES, "{directory} needs over {megabytes} MB of free room");
+        ensure!(
+            disk.f_bavail.saturating_mul(disk.f_frsize) >= RESERVE_BYTES,
+            "{directory} needs over {megabytes} MB of free room"
+        );
         Ok(())
     }
 }

@@ -49,7 +49,8 @@ pub struct Reload {
 
 /// Returns the length and the CRC-32 of a file.
 pub fn checksum(path: &Path) -> io::Result<(u64, u32)> {
-    let (mut file, mut crc32, mut length) = (BufReader::with_capacity(1 << 20, File::open(path)?), crc32fast::Hasher::new(), 0);
+    let (mut file, mut crc32, mut length) =
+        (BufReader::with_capacity(1 << 20, File::open(path)?), crc32fast::Hasher::new(), 0);
     while let count @ 1.. = file.fill_buf()?.len() {
         crc32.update(file.buffer());
         file.consume(count);
@@ -108,15 +109,20 @@ impl Reload {
                 ("repl-diskless-load", "disabled") => "on-empty-db",
                 _ => continue,
             };
-            datastore.ask(&["CONFIG", "SET", name, value]).with_context(|| format!("the datastore refuses to set {name}"))?;
+            datastore
+                .ask(&["CONFIG", "SET", name, value])
+                .with_context(|| format!("the datastore refuses to set {name}"))?;
         }
         let address = listener.local_addr()?;
         datastore.ask(&["REPLICAOF", &address.ip().to_string(), &address.port().to_string()])?;
-        let mut link = self.accept(listener)?.with_context(|| format!("the datastore does not connect to {address}"))?;
+        let mut link =
+            self.accept(listener)?.with_context(|| format!("the datastore does not connect to {address}"))?;
         let (file, stream) = (File::open(path)?, link.get_mut());
         stream.set_read_timeout(Some(rdb::TIMEOUT))?;
         stream.set_write_timeout(Some(rdb::TIMEOUT))?;
-        stream.write_all(format!("+FULLRESYNC {} 0\r\n${}\r\n", random_hex::<20>()?, file.metadata()?.len()).as_bytes())?;
+        stream.write_all(
+            format!("+FULLRESYNC {} 0\r\n${}\r\n", random_hex::<20>()?, file.metadata()?.len()).as_bytes(),
+        )?;
         const REFUSED: &str = "the datastore has not loaded the file, and its own log says why";
         while io::copy(&mut (&file).take(4 << 20), stream).context(REFUSED)? > 0 {
             if is_wanted.strong_count() == 0 {
@@ -173,7 +179,9 @@ impl Reload {
     pub fn revive(&mut self, revivals: &[Revival], databases: Databases) {
         let database_of = |revival: &Revival| Database::of_name(&revival.key).0;
         let runs = revivals.chunk_by(|one, next| database_of(one) == database_of(next));
-        for some in runs.flat_map(|run| run.chunks(REVIVALS_MAX)).filter(|some| databases.contains(database_of(&some[0]))) {
+        for some in
+            runs.flat_map(|run| run.chunks(REVIVALS_MAX)).filter(|some| databases.contains(database_of(&some[0])))
+        {
             let mut commands = databases.select(database_of(&some[0]));
             encode::array_head(4 + 4 * some.len(), &mut commands);
             let mut push = |word: &[u8]| encode::bulk(word, &mut commands);

@@ -171,7 +171,11 @@ impl Sections for ShownLog {
         let trouble = status.checkpoint.trouble.clone();
         section.gauge("checkpoint_failed", "1 if the last checkpoint or reload has failed", trouble.is_some().into());
         section.text("checkpoint_trouble", "the cause of that failure", trouble.unwrap_or_default());
-        section.gauge("reloading", "1 while the datastore needs or gets the checkpoint", status.checkpoint.is_reloading.into());
+        section.gauge(
+            "reloading",
+            "1 while the datastore needs or gets the checkpoint",
+            status.checkpoint.is_reloading.into(),
+        );
         section.gauge("term", "the last term that this replica has granted", status.term);
         section.gauge("bytes", "the size of the entries that the log keeps", status.bytes as u64);
         section.gauge(
@@ -183,6 +187,11 @@ impl Sections for ShownLog {
             "backlog_percent",
             "how much of their room in memory and on disk the entries take that another replica lacks",
             status.backlog_percent,
+        );
+        section.gauge(
+            "full_in_seconds",
+            "when the files for another datacenter will fill half of the disk, so that writes fail; 0: it lacks no file",
+            status.full_in.map_or(0, |time| time.as_secs().max(1)),
         );
         section.gauge(
             "overflowed",

@@ -107,7 +107,7 @@ pub enum Start<'a> {
 }
 
 /// The settings of the datastore for a cache.
-pub const EVICTION: &str = "\
+const FOR_CACHE: &str = "\
 # Settings of Redis or Valkey for a cache. Add these lines to the datastore's configuration.
 # Give all datastores the same maxmemory, at most about two thirds of a host's memory.
 maxmemory 1gb
@@ -115,6 +115,18 @@ maxmemory-policy allkeys-lru
 # A restarted datastore gets its keys from another rack.
 save \"\"
 appendonly no
+";
+
+const FOR_STORE: &str = "\
+# Settings of Redis or Valkey for a store. Add these lines to the datastore's configuration.
+maxmemory-policy noeviction
+# The node keeps a checkpoint and a log, from which it reloads a restarted datastore.
+# Keep RDB or AOF files only where `dynomite admin check` says that a node has no checkpoint.
+save \"\"
+appendonly no
+# The datastore sends each checkpoint at once, and writes no file for it.
+repl-diskless-sync yes
+repl-diskless-sync-delay 0
 ";
 
 /// The options that depend on the node's place, or on files of `init`.
@@ -331,6 +343,12 @@ impl Plan {
     /// Returns true if the datastores need `EVICTION`. memcached evicts by itself.
     pub fn evicts(&self) -> bool {
         self.workload == Workload::Cache && !self.has_memcached()
+    }
+
+    /// Returns the lines for `redis.conf`. A store without the log needs the persistence that Redis has by default.
+    pub fn datastore_settings(&self) -> Option<&'static str> {
+        let has_log = !self.has_memcached() && self.options.get("replication").is_some_and(|mode| mode == "log");
+        if self.evicts() { Some(FOR_CACHE) } else { has_log.then_some(FOR_STORE) }
     }
 
     pub fn has_memcached(&self) -> bool {

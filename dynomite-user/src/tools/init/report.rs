@@ -65,6 +65,8 @@ pub fn new_hosts(plan: &Plan, new: &[&PlannedNode], before: Option<&Plan>, direc
     }
     if plan.evicts() {
         say!("Set maxmemory in each new node's redis.conf, and add its lines to the configuration of its datastore.");
+    } else if plan.datastore_settings().is_some() {
+        say!("Add the lines of each new node's redis.conf to the configuration of its datastore.");
     }
     if !new.iter().all(|node| node.is_local()) {
         say!("Copy each new node's files to /etc/dynomite of its host, readable by the user dynomite.");

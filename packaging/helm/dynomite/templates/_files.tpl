@@ -104,6 +104,7 @@ save ""
 {{- if eq .Values.workload "store" }}
 maxmemory-policy noeviction
 appendonly yes
+repl-diskless-sync-delay 0
 {{- else }}
 maxmemory-policy allkeys-lru
 {{- end }}

@@ -59,6 +59,8 @@ pub enum Rule {
     Revival,
     /// A key that is copied while a checkpoint is taken gets an image in the log.
     CheckpointImage,
+    /// A store keeps the files that another datacenter needs, beyond their limit.
+    Datacenters,
     /// A former owner keeps its keys until the new owners have checkpoints.
     SavedSuccessor,
     /// The entries behind a damaged record are reported if no replica has them.

@@ -171,6 +171,8 @@ pub struct Status {
     pub reduced_percent: u64,
     /// How much of their room in memory and on disk the entries take that another replica lacks, in the fullest shard.
     pub backlog_percent: u64,
+    /// The files that a store keeps for another datacenter will fill their room in about this time.
+    pub full_in: Option<Duration>,
     /// Another replica lacks entries that neither the memory nor the files have any more.
     pub has_overflowed: bool,
     /// The datastore gets all keys from another replica, or looks for one.
@@ -233,6 +235,7 @@ impl Status {
         self.diverged_entries = [0, 1].map(|side| self.diverged_entries[side] + shard.diverged_entries[side]);
         self.reduced_percent = self.reduced_percent.max(shard.reduced_percent);
         self.backlog_percent = self.backlog_percent.max(shard.backlog_percent);
+        self.full_in = self.full_in.into_iter().chain(shard.full_in).min();
         self.has_overflowed |= shard.has_overflowed;
         self.is_rebuilding |= shard.is_rebuilding;
         self.restarts_from_save |= shard.restarts_from_save;

@@ -72,9 +72,13 @@ pub struct Revival {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
     /// Fetch an RDB file from the datastore, and sync it.
-    Take { number: u64 },
+    Take {
+        number: u64,
+    },
     /// Delete a file that has not become the checkpoint.
-    Discard { number: u64 },
+    Discard {
+        number: u64,
+    },
     /// Make the datastore a replica of this file. A replica keeps its expired keys.
     Load(RdbFile),
     Revive(Vec<Revival>),
@@ -126,7 +130,8 @@ mod tests {
     #[test]
     fn a_manifest_keeps_its_format_and_any_damage_is_noticed() {
         let bytes = manifest().encode();
-        assert_eq!(bytes[..bytes.len() - 4].escape_ascii().to_string(), "");
+        let body = [3, 4, 5, 2, 1, 0, 9, 1, 7, 1, 1, 7, 9, 1, 10, 19, 1, 7, 2, 1, 7, 9];
+        assert_eq!(bytes[..bytes.len() - 4], [b"dynomite checkpoint 1\n", &body[..]].concat());
         assert_eq!(Manifest::decode(&bytes), Some(manifest()));
         for at in 0..bytes.len() {
             let mut damaged = bytes.clone();

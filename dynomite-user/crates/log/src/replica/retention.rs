@@ -2,6 +2,7 @@
 
 pub mod ancestors;
 pub mod checkpoints;
+pub mod datacenters;
 pub mod files;
 pub mod older_files;
 pub mod reduction;

@@ -63,7 +63,8 @@ impl Replica {
         } else if self.repair.queue.has_tainted() {
             Some(("keys are being copied from another replica", Fitness::Behind))
         } else {
-            (self.streams.is_catching_up() || self.is_searching()).then_some(("the datastore is catching up", Fitness::Behind))
+            (self.streams.is_catching_up() || self.is_searching())
+                .then_some(("the datastore is catching up", Fitness::Behind))
         }
     }
 
@@ -218,6 +219,7 @@ impl Replica {
             awaited: self.state.election.awaited(view).into_iter().chain(self.state.awaited_witnesses(view)).collect(),
             reduced_percent: (100 * self.state.log.reduced.bytes()).div_ceil(room_for_keys(view).max(1)) as u64,
             backlog_percent: self.state.log.backlog_percent(view),
+            full_in: self.state.log.time_until_full(view),
             has_overflowed: view.others().any(|member| self.state.log.has_dropped_entries_of(member.id, view)),
             is_rebuilding: matches!(self.state.phase.stage(), Stage::Seeking(_) | Stage::Rebuilding(_)),
             restarts_from_save: self.state.log.archive.restarts_from_save() && !view.expects_checkpoints,

@@ -69,7 +69,8 @@ impl ReplicaState {
         }
         let Some(extent) = self.log.reduced.extent() else { return true };
         let files_have_all = self.log.files_from().is_some_and(|first| first == extent.files_from)
-            && self.log.archive.disk_bytes() + cx.bytes_max as u64 <= cx.share_of(cx.settings.limits.disk);
+            && (self.log.archive.disk_bytes() + cx.bytes_max as u64 <= cx.share_of(cx.settings.limits.disk)
+                || self.log.archive.remote_bytes() > 0);
         let may_forget = files_have_all || self.is_shared(self.log.floor(), cx);
         if self.log.reduced.bytes() <= room_for_keys(cx) {
             // Keys that were forgotten need their files.

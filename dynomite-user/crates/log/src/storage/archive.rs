@@ -1,4 +1,5 @@
-//! Keeps files of the log back to the checkpoint, and within their limit also back to the datastore's own last save.
+//! Keeps the files of the log that the checkpoint and other datacenters need. Within their limit, they also go back to the
+//! datastore's own last save.
 //!
 //! The memory drops entries as usual, and a start reads only the files that it needs for those. When a marker is behind the
 //! floor, the replica reads the older files (`replica::retention::older_files`).
@@ -34,9 +35,10 @@ pub struct Archive {
     pub ancestors: Ancestors,
     /// The disk may have more than the memory.
     has_room: bool,
-    /// A reload needs the entries behind these, so no limit counts for their files.
-    pub checkpoint: Option<Vector>,
-    /// The files that must stay exceed `Limits::room`.
+    /// A reload needs the entries behind these, and another datacenter those behind `remote`. Their files always stay.
+    checkpoint: Option<Vector>,
+    remote: Option<Vector>,
+    /// Those files exceed `Limits::room`.
     is_full: bool,
     saves: Saves,
     /// The floors of the last `Settings::retention`. An AOF may lack the entries after the oldest one.
@@ -154,6 +156,24 @@ impl Archive {
         later.enumerate().map(|(age, file)| if age == 0 { current } else { file.disk_bytes }).sum()
     }
 
+    /// Returns the size of the files before the current one that have entries behind these.
+    pub fn bytes_for(&self, floor: &Vector) -> u64 {
+        let own = self.files.windows(2).rev().take_while(|pair| !floor.includes(&pair[1].logged)).map(|pair| &pair[0]);
+        let earlier = self.ancestors.files().filter(|_| self.ancestors.are_needed_at(floor));
+        own.chain(earlier).fold(0, |sum, file| sum.saturating_add(file.disk_bytes))
+    }
+
+    pub fn pin(&mut self, checkpoint: Option<Vector>, remote: Option<Vector>, view: &View) {
+        let room = view.share_of(view.settings.limits.room);
+        self.is_full = checkpoint.iter().chain(&remote).any(|floor| self.bytes_for(floor) > room);
+        (self.checkpoint, self.remote) = (checkpoint, remote);
+    }
+
+    /// Returns the size of the files that stay for another datacenter.
+    pub fn remote_bytes(&self) -> u64 {
+        self.remote.as_ref().map_or(0, |floor| self.bytes_for(floor))
+    }
+
     pub fn is_full(&self) -> bool {
         self.is_full
     }
@@ -227,14 +247,13 @@ impl Archive {
         view: &View,
     ) -> usize {
         // The new file needs room, too.
-        let Limits { memory, disk, room, .. } = view.settings.limits;
+        let Limits { memory, disk, .. } = view.settings.limits;
         let limit = view.share_of(disk.saturating_sub(memory as u64 / 8));
         self.has_room = disk > 0;
         // The ancestors are of use only together with all later files.
         let all_bytes = self.ancestors.files().fold(self.disk_bytes(), |sum, file| sum.saturating_add(file.disk_bytes));
         let fits = all_bytes <= limit && self.files.len() < FILES_MAX;
         if self.needs_ancestors(floor, applied) && fits || self.reloads_ancestors() {
-            self.is_full = !fits && all_bytes > view.share_of(room);
             return self.ancestors.files().count() + self.files.len() - 1;
         }
         self.ancestors = Ancestors::default();
@@ -245,14 +264,14 @@ impl Archive {
             size = size.saturating_add(file.disk_bytes);
             let is_needed = !unsaved.includes(end) || !lacked.includes(end);
             let fits = size <= limit && self.files.len() - first < FILES_MAX;
-            let is_kept = is_needed && fits || pinned.into_iter().chain(&self.checkpoint).any(|one| !one.includes(end));
+            let is_kept = is_needed && fits
+                || pinned.into_iter().chain(&self.checkpoint).chain(&self.remote).any(|one| !one.includes(end));
             if !is_kept {
                 break;
             }
             first -= 1;
         }
         self.first_number += self.files.drain(..first).count() as u64;
-        self.is_full = self.checkpoint.is_some() && self.disk_bytes() > limit.max(view.share_of(room));
         self.files.len() - 1
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
+use std::time::Duration;
 
 use bytes::Bytes;
 use dynomite_base::Moment;
@@ -76,11 +77,15 @@ impl Log {
 
     /// Returns true if writes must wait.
     pub fn is_full(&self, view: &View) -> bool {
-        self.memory() > view.bytes_max && (!self.reduced.is_active() || self.reduction.is_blocked) || self.archive.is_full()
+        self.memory() > view.bytes_max && (!self.reduced.is_active() || self.reduction.is_blocked)
+            || self.archive.is_full()
     }
 
     /// Returns how much of their room the entries take that another replica lacks. The files count once the memory is too small.
     pub fn backlog_percent(&self, view: &View) -> u64 {
+        if let (bytes @ 1.., true) = (self.archive.remote_bytes(), self.reduced.is_active()) {
+            return (bytes.saturating_mul(100) / view.share_of(view.settings.limits.room).max(1)).min(100);
+        }
         let on_disk = view.share_of(view.settings.limits.disk);
         let room = if self.archive.first_logged().is_some() {
             on_disk.max(view.bytes_max as u64)
@@ -89,6 +94,13 @@ impl Log {
         };
         let in_files = if self.reduced.is_active() { self.archive.disk_bytes() } else { 0 };
         (in_files.max(self.store.bytes() as u64).saturating_mul(100) / room.max(1)).min(100)
+    }
+
+    /// Returns when the files for another datacenter will fill their room, if they go on to grow as they have so far.
+    pub fn time_until_full(&self, view: &View) -> Option<Duration> {
+        let (bytes, room) = (self.archive.remote_bytes(), view.share_of(view.settings.limits.room));
+        let age = view.now.since(self.reduction.since.filter(|_| bytes > 0 && self.reduced.is_active())?);
+        Duration::try_from_secs_f64(age.as_secs_f64() * room.saturating_sub(bytes) as f64 / bytes as f64).ok()
     }
 
     /// Returns true if that replica can no longer catch up from this log's entries.

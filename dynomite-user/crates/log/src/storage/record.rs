@@ -46,6 +46,11 @@ fn split_header(file: &[u8]) -> Result<Option<(Version, &[u8])>, NewerFormat> {
     Ok(Some((number.and_then(Version::with_files).ok_or(NewerFormat)?, &rest[end + 1..])))
 }
 
+/// Returns true if these first bytes are those of a file from before `Version::SYNCS`.
+pub fn precedes_syncs(start: &[u8]) -> bool {
+    split_header(start).is_ok_and(|header| header.is_some_and(|(version, _)| version < Version::SYNCS))
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Record {
     /// The first record of a file. The state, the proposed decisions and the dirty keys follow.

@@ -43,7 +43,8 @@ impl Rewind {
     /// Returns true if the datastore must wait for a further piece. `floor` is that of the real log.
     pub fn needs_piece(&self, applied: &Vector, floor: &Vector, view: &View) -> bool {
         let ahead: usize = self.pieces.iter().filter(|(end, _)| !applied.includes(end)).map(|(_, bytes)| bytes).sum();
-        !self.log.logged().includes(self.end.as_ref().unwrap_or(floor)) && ahead <= (view.bytes_max / 4).min(AHEAD_BYTES)
+        !self.log.logged().includes(self.end.as_ref().unwrap_or(floor))
+            && ahead <= (view.bytes_max / 4).min(AHEAD_BYTES)
     }
 
     /// Takes the entries that the walk has just read. `recall` gets the effects that leave the memory for them.

@@ -63,7 +63,12 @@ impl Walk {
         self.read_if(piece, bytes, |_, _| true)
     }
 
-    fn read_if(&mut self, piece: FilePiece, bytes: &[u8], is_next: fn(&Entry, &Vector) -> bool) -> Option<Vec<Arc<Entry>>> {
+    fn read_if(
+        &mut self,
+        piece: FilePiece,
+        bytes: &[u8],
+        is_next: fn(&Entry, &Vector) -> bool,
+    ) -> Option<Vec<Arc<Entry>>> {
         if bytes.is_empty() {
             self.file += 1;
             self.reader = Reader::default();

@@ -277,7 +277,11 @@ impl Message {
             }
             Message::SyncingReport(mut report, history, fault, is_unwatched, disk) => {
                 report.is_unwatched = is_unwatched;
-                report.replica.iter_mut().zip([disk]).for_each(|(replica, disk)| (replica.synced, replica.saving) = disk);
+                report
+                    .replica
+                    .iter_mut()
+                    .zip([disk])
+                    .for_each(|(replica, disk)| (replica.synced, replica.saving) = disk);
                 Message::FullReport(report, history, fault).received()
             }
             Message::UnwatchedReport(mut report, history, fault) => {

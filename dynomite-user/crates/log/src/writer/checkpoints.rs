@@ -248,7 +248,8 @@ impl Writer {
 
     /// Replaces the manifest, unless it already names this file and the replicas for which that counts.
     fn store_manifest(&mut self, file: RdbFile) {
-        let parts = self.replicas().filter_map(|(one, cx)| Some((cx.tokens.ranges().to_vec(), one.checkpoint()?.clone())));
+        let parts =
+            self.replicas().filter_map(|(one, cx)| Some((cx.tokens.ranges().to_vec(), one.checkpoint()?.clone())));
         let manifest = Some(Manifest { file, parts: parts.collect() }).filter(|one| !one.parts.is_empty());
         if manifest.as_ref() != self.cx.checkpoint.as_deref() {
             let manifest = manifest.map(Arc::new);

@@ -49,7 +49,8 @@ impl Effect {
     /// Returns the command with `FAR` in place of the deadline of `timed`.
     pub fn with_far_deadline(&self) -> Bytes {
         let (mut words, far): (Vec<&[u8]>, _) = (Arguments::of(&self.command).collect(), FAR.to_string());
-        let (at, mut changed) = (if self.command.starts_with(FIELD_DEADLINE) { 2 } else { words.len() - 1 }, Vec::new());
+        let (at, mut changed) =
+            (if self.command.starts_with(FIELD_DEADLINE) { 2 } else { words.len() - 1 }, Vec::new());
         words[at] = far.as_bytes();
         encode::command(&words, &mut changed);
         changed.into()

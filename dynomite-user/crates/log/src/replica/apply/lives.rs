@@ -47,7 +47,10 @@ impl Applier<'_> {
     /// Follows a change of the deadline that is left out. A key that `Replay` has kept alive for it gets its deadline all the
     /// same, because it would otherwise never expire.
     pub fn end_far_deadline(&self, entry: &Entry, key: &Bytes, change: Head, flight: &mut Flight, view: &View) {
-        if change.kind != Kind::Deadline || view.settings.has_memcached() || !self.may_be_kept_alive(entry, change, view) {
+        if change.kind != Kind::Deadline
+            || view.settings.has_memcached()
+            || !self.may_be_kept_alive(entry, change, view)
+        {
             return;
         }
         let far = FAR.to_string();

@@ -61,7 +61,10 @@ impl Replica {
 
     /// Returns the sources that need none of this datastore's keys. A replica that returns from a long outage must first copy
     /// the keys that it has missed, and only a complete one gives them.
-    pub(super) fn current_sources<'a>(&'a self, view: &'a View) -> impl Iterator<Item = (&'a Member, &'a ReplicaReport)> {
+    pub(super) fn current_sources<'a>(
+        &'a self,
+        view: &'a View,
+    ) -> impl Iterator<Item = (&'a Member, &'a ReplicaReport)> {
         view.sources().filter(|(_, report)| report.has_writes_of(self.state.log.floor()))
     }
 

@@ -57,7 +57,8 @@ impl Search {
             self.table.add(entry, &one, &cx.view);
             self.has_missed_extension |= found.deadline <= horizon && one.next > now;
             if self.occasion == Occasion::Reloaded && Rule::Revival.holds() {
-                let (key, field) = (Bytes::copy_from_slice(&found.key), found.field.as_deref().map(Bytes::copy_from_slice));
+                let (key, field) =
+                    (Bytes::copy_from_slice(&found.key), found.field.as_deref().map(Bytes::copy_from_slice));
                 cx.out.revivals.push(Revival { key, field, deadline: found.deadline });
             }
         }
@@ -97,7 +98,8 @@ impl Replica {
     }
 
     fn search_in<'a>(&self, entries: impl Iterator<Item = &'a Arc<Entry>>, search: &mut Search, cx: &mut Context) {
-        for entry in entries.filter(|entry| !entry.is_within(&self.state.applied) && self.state.lacks_effects_of(entry)) {
+        for entry in entries.filter(|entry| !entry.is_within(&self.state.applied) && self.state.lacks_effects_of(entry))
+        {
             search.add(entry, self.streams.is_new(entry), cx);
         }
     }
@@ -106,9 +108,12 @@ impl Replica {
     fn awaits_extension(&self, view: &View) -> bool {
         let is_missed = |entry: &Arc<Entry>| {
             let has_passed = |deadline: u64| may_have_expired(deadline.cast_signed(), view.wall_micros / 1000);
-            self.state.lacks_effects_of(entry) && own_replacements(entry, view).any(|one| has_passed(one.found.deadline))
+            self.state.lacks_effects_of(entry)
+                && own_replacements(entry, view).any(|one| has_passed(one.found.deadline))
         };
-        self.checkpoints.has_one() && !self.has_current_leader(view) && self.state.election.proposed().iter().any(is_missed)
+        self.checkpoints.has_one()
+            && !self.has_current_leader(view)
+            && self.state.election.proposed().iter().any(is_missed)
     }
 
     /// Ends the search with the entries in memory.
@@ -137,7 +142,10 @@ impl Replica {
 
     /// Returns true if the replica can get a reload at once, and has had none on this connection.
     pub fn may_reload(&self, view: &View) -> bool {
-        self.checkpoints.has_one() && view.reloads == Reloads::Possible && self.reload == Reload::No && Rule::Reload.holds()
+        self.checkpoints.has_one()
+            && view.reloads == Reloads::Possible
+            && self.reload == Reload::No
+            && Rule::Reload.holds()
     }
 
     /// Returns true while the datastore must stay a replica, because further keys may need their revival.

@@ -85,6 +85,7 @@ impl Replica {
             unconfirmed: Default::default(),
             stabilities: Default::default(),
             checkpoints,
+            levels: Default::default(),
             reload: Default::default(),
             search: None,
             files: Default::default(),

@@ -75,12 +75,12 @@ impl Replica {
         if view.version >= Version::SYNCS { self.saving(view) } else { Saving::default() }
     }
 
-    /// Tells the archive which files must stay. Before the first checkpoint those are all.
-    pub fn pin_files(&mut self, view: &View) {
+    /// Returns the position from which a reload needs the files. Before the first checkpoint it needs all of them.
+    pub fn checkpoint_floor(&self, view: &View) -> Option<Vector> {
         let Checkpoints { kept, next } = &self.checkpoints;
         let floor = kept.as_ref().map(|start| start.floor.clone());
         let floor = floor.or(self.saving(view).awaits_first.then(Vector::default));
-        self.state.log.archive.checkpoint = floor.or_else(|| next.as_ref().map(|next| next.start.floor.clone()));
+        floor.or_else(|| next.as_ref().map(|next| next.start.floor.clone()))
     }
 
     /// Returns true if a complete replica needs a new checkpoint.
@@ -92,7 +92,7 @@ impl Replica {
         let bytes = view.share_of(bytes + bytes / 16 * u64::from(view.rank().min(8)));
         let is_long = archive.bytes_behind(&start.applied, self.files.disk_bytes() as u64) > bytes;
         is_long && view.reachable().all(|(_, report)| !report.saving.is_taking)
-            || archive.is_full() && start.floor != *self.state.log.floor()
+            || archive.bytes_for(&start.floor) > view.share_of(limits.room) && start.floor != *self.state.log.floor()
             || archive.reloads_ancestors()
     }
 

@@ -111,6 +111,12 @@ impl Replica {
         self.ask_for_own_piece(cx);
     }
 
+    /// Tells the archive which files must stay.
+    pub fn pin_files(&mut self, view: &View) {
+        let (checkpoint, remote) = (self.checkpoint_floor(view), self.remote_floor(view));
+        self.state.log.archive.pin(checkpoint, remote, view);
+    }
+
     /// A file has the forms of one version, so that a release that cannot read them refuses it.
     pub fn on_new_version(&mut self, cx: &mut Context) {
         self.sync_at_once(cx);
