@@ -78,6 +78,11 @@ impl Shape {
         self
     }
 
+    /// The datastores lack a command that a reload needs.
+    pub fn without_checkpoints(self) -> Shape {
+        self.datastore_options(&["--rename-command", "REPLICAOF", ""])
+    }
+
     /// Starts a datastore for one member, or reports that the test is skipped.
     pub fn start_datastore(&self) -> Option<Datastore> {
         self.start_datastore_at(Host::fresh(), None)
@@ -204,14 +209,14 @@ impl Cluster {
         }
     }
 
-    /// Waits until every node is ready and has a leader. Returns the member that leads the first one's shard.
+    /// Waits until every node is ready, has a leader, and awaits no first checkpoint. Returns the member that leads the first one's shard.
     #[track_caller]
     pub fn until_led(&self) -> usize {
         let mut leader = None;
         until("every node is ready and has a leader", || {
             let logs: Vec<_> = self.members.iter().map(|member| member.node.log_figures()).collect();
             leader = self.members.iter().position(|member| logs[0]["leader"] == member.node.peer_address().to_string());
-            leader.is_some() && logs.iter().all(|log| log["ready"] == 1 && log["has_leader"] == 1)
+            leader.is_some() && logs.iter().all(|log| log["ready"] == 1 && log["has_leader"] == 1 && log["saving"] != 1)
         });
         leader.unwrap_or_default()
     }

@@ -176,8 +176,8 @@ pub const GROUPS: &[(&str, &[OptionRow])] = &[
                 quarter of memory_bytes_max.",
                 |config, value| config.log_bytes_max = Some(value.number());
             "log_disk_bytes_max" Bytes(1 << 20, 1 << 50), Is("8589934592"), live log_disk_bytes_max,
-                "The size up to which the log's files keep entries for an absent replica, and since the datastore's last RDB \
-                save. The log never takes more than half of the room that its file system has for it.",
+                "The size up to which the log's files keep entries for an absent rack. A store keeps further ones for its \
+                checkpoint and for other datacenters. The log takes at most half of the room that its file system has for it.",
                 |config, value| config.log_disk_bytes_max = value.number();
             "state_directory" Path, Absent("/var/lib/dynomite"),
                 "Where the node saves its log or hints, the members, their tokens and the cluster identity. If unset, the \

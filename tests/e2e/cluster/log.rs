@@ -333,6 +333,7 @@ fn beyond_its_limit_the_log_drops_entries_and_the_absent_replica_is_rebuilt() {
         assert_eq!(client.call(["SET", &key.to_string(), &"x".repeat(100_000)]), Value::ok());
     }
     until("entries are dropped", || (0..2).all(|member| cluster.members[member].node.stat("entries_overflowed") > 0));
+    until("the files are deleted", || (0..2).all(|member| cluster.members[member].node.stat("overflowed") == 1));
     (1..=20).for_each(|count| assert_eq!(client.ask("INCR n").integer(), Some(count)));
     until("both sources have the counter", || cluster.members[1].node.client().ask("GET n").text() == "20");
     cluster.members[2].node.restart();

@@ -50,10 +50,11 @@ fn a_flushed_datastore_gets_its_keys_back_and_check_warns() {
 }
 
 #[test]
-fn a_flush_of_the_database_with_the_positions_causes_no_rebuild_and_flushall_does() {
+fn a_flush_of_the_database_with_the_positions_costs_nothing_and_flushall_causes_a_reload() {
     let Some(cluster) = start_with_quorum(Shape::log(1, 3, 1)) else { return };
     write(&cluster, "k", 100, "1");
-    let before = all(&cluster, "rebuilds");
+    let repairs = || ["rebuilds", "reloads"].map(|name| all(&cluster, name));
+    let before = repairs();
     let mut datastores = cluster.datastores();
     for datastore in &mut datastores {
         assert_eq!(["SELECT 15", "FLUSHDB"].map(|line| datastore.ask(line)), [Value::ok(), Value::ok()]);
@@ -61,9 +62,10 @@ fn a_flush_of_the_database_with_the_positions_causes_no_rebuild_and_flushall_doe
     assert_eq!(cluster.client(0).ask("INCR k0"), Value::Integer(2));
     until("the positions are back", || datastores.iter_mut().all(|one| one.ask("DBSIZE") == Value::Integer(1)));
     cluster.until_equal();
-    assert_eq!(all(&cluster, "rebuilds"), before);
+    assert_eq!(repairs(), before);
     assert_eq!(datastores[2].ask("FLUSHALL"), Value::ok());
-    until("the keys are back", || sizes(&cluster) == [100; 3] && all(&cluster, "rebuilds")[2] > before[2]);
+    until("the keys are back", || sizes(&cluster) == [100; 3] && all(&cluster, "reloads") == [0, 0, 1].map(Some));
+    assert_eq!(repairs()[0], before[0]);
     until("only the FLUSHALL is counted as a loss of keys", || all(&cluster, "shortfalls") == [0, 0, 1].map(Some));
 }
 
@@ -95,7 +97,7 @@ fn a_leader_that_has_evicted_everything_keeps_counters_and_locks() {
 #[test]
 fn the_files_restore_the_writes_since_the_last_save_after_all_processes_have_died() {
     let directory = tempfile::tempdir().unwrap();
-    let shape = Shape::log(1, 3, 1).line("log_bytes_max: 2MB").line("log_disk_bytes_max: 2MB");
+    let shape = Shape::log(1, 3, 1).without_checkpoints().line("log_bytes_max: 2MB").line("log_disk_bytes_max: 2MB");
     let Some(mut cluster) = start_with_quorum(shape.line(&format!("state_directory: {}", directory.path().display())))
     else {
         return;
@@ -121,7 +123,7 @@ fn the_files_restore_the_writes_since_the_last_save_after_all_processes_have_die
 
 #[test]
 fn lost_writes_are_a_problem_until_a_restore_or_an_acceptance() {
-    let Some(mut cluster) = start_with_quorum(Shape::log(1, 3, 1)) else { return };
+    let Some(mut cluster) = start_with_quorum(Shape::log(1, 3, 1).without_checkpoints()) else { return };
     let (directory, file) = (tempfile::tempdir().unwrap(), cluster.members[0].node.write_configuration());
     let (path, host) = (directory.path().display(), cluster.members[1].place.host);
     let server = cluster.members[0].datastore.as_ref().unwrap().program().display().to_string();

@@ -84,6 +84,7 @@ fn a_catch_up_after_a_long_outage_shows_its_progress() {
     for key in 0..1000 {
         assert_eq!(client.call(["SET", &format!("old:{key}"), &value]), Value::ok());
     }
+    until("the files are deleted", || (0..2).all(|member| cluster.members[member].node.stat("overflowed") == 1));
     cluster.members[2].node.restart();
     let node = &cluster.members[2].node;
     until("the catch-up advances", || {

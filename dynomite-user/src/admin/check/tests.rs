@@ -156,6 +156,20 @@ fn each_fault_has_one_line() {
     finds("WARNING  b:1: a sync of its log takes over half a second", |report| {
         report.figures.log = Some(api::LogStatus { disk_slow: true, ..led() });
     });
+    for (line, checkpoint_bytes, reloading) in [
+        ("WARNING  b:1: it fails; so its keys survive a restart of all datastores only", 0, false),
+        ("WARNING  b:1: it fails", 9, false),
+        ("PROBLEM  b:1: it fails", 9, true),
+    ] {
+        let checkpoint_trouble = Some("it fails".to_owned());
+        let log = api::LogStatus { checkpoint_trouble, checkpoint_bytes, reloading, ..led() };
+        finds(line, |report| report.figures.log = Some(log.clone()));
+    }
+    for (level, backlog_percent) in [("WARNING", 10), ("PROBLEM", 90)] {
+        let line = format!("{level}  b:1: the writes that another datacenter lacks will fill its disk in about 2h");
+        let log = api::LogStatus { full_in_seconds: 7200, backlog_percent, ..led() };
+        finds(&line, |report| report.figures.log = Some(log.clone()));
+    }
     finds("WARNING  cluster: writes can be lost", |report| report.figures.log = Some(api::LogStatus::default()));
     finds("WARNING  cluster: the nodes have the versions", |report| report.figures.version = "2".into());
     finds("WARNING  b:1: it has more than the others", |report| report.datastore.as_mut().unwrap().keys *= 2);

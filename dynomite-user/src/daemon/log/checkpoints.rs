@@ -140,6 +140,11 @@ impl Worker {
 
     fn take(&self, datastore: &mut Conversation, number: u64) -> anyhow::Result<Answer> {
         self.prepare_reload(datastore)?;
+        // A datastore may give a new replica the file that it is writing for another one, and that file is too old.
+        while value_of(&datastore.ask(&["INFO", "persistence"])?, "rdb_bgsave_in_progress").as_deref() == Some("1") {
+            ensure!(self.is_wanted.strong_count() > 0, "the node has closed its log");
+            std::thread::sleep(PERIOD / 10);
+        }
         let (config, path) = (&self.cluster.config, rdb_path(&self.directory, number));
         let fetch = || {
             let mut sink =

@@ -4,7 +4,7 @@
 //! The port serves one transfer, to the client that knows the secret which the datastore has just been told.
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{self, BufRead, BufReader, Read, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::Weak;
@@ -22,19 +22,31 @@ use crate::random_text::random_hex;
 
 /// The start of `masterauth` shows a later process that a node has made the datastore a replica.
 const SECRET_START: &str = "dyn_o_mite:reload:";
-/// The datastore must have dialled and logged in within this time, and sends each line of that within the shorter one.
+/// The datastore must dial within this time, and a client must have logged in within the shorter one.
 const DIAL_TIME: Duration = Duration::from_secs(5);
-const LINE_TIME: Duration = Duration::from_secs(1);
+const LOGIN_TIME: Duration = Duration::from_secs(2);
 const LOOK_PERIOD: Duration = Duration::from_millis(5);
 /// One script revives so many keys.
 const REVIVALS_MAX: usize = 500;
-/// A key has three arguments: its deadline, and 1 and a field or 0 and nothing.
-const REVIVE: &str = "for at, key in ipairs(KEYS) do
-  local deadline, field = tonumber(ARGV[3 * at - 1]), ARGV[3 * at + 1]
+/// A key has three arguments: its deadline, and 1 and a field or 0 and nothing. Redis hides the deadline of an expired field even
+/// from a master. That deadline is the given one if it is neither less nor greater, and another past one does no harm.
+const REVIVE: &str = "local now = redis.call('TIME')[1] * 1000 + 1000
+local function of_field(name, key, field, ...)
+  local words = {name, key, ...}
+  for _, word in ipairs({'FIELDS', '1', field}) do words[#words + 1] = word end
+  return redis.pcall(unpack(words))[1]
+end
+for at, key in ipairs(KEYS) do
+  local text, field = ARGV[3 * at - 1], ARGV[3 * at + 1]
+  local deadline = tonumber(text)
   if ARGV[3 * at] == '0' then
     if redis.call('PEXPIRETIME', key) == deadline then redis.call('PEXPIREAT', key, ARGV[1]) end
-  elseif redis.pcall('HPEXPIRETIME', key, 'FIELDS', 1, field)[1] == deadline then
-    redis.call('HPEXPIREAT', key, ARGV[1], 'FIELDS', 1, field)
+  else
+    local found = of_field('HPEXPIRETIME', key, field)
+    local function is_not(order) return of_field('HPEXPIREAT', key, field, text, order) == 0 end
+    if found == deadline or found == -2 and deadline <= now and is_not('GT') and is_not('LT') then
+      of_field('HPEXPIREAT', key, field, ARGV[1])
+    end
   end
 end";
 
@@ -45,6 +57,20 @@ pub struct Reload {
     link: Option<BufReader<TcpStream>>,
     /// The bytes of the commands that have followed the file.
     offset: usize,
+}
+
+/// A stream that cannot be read after a time.
+struct Until<'a> {
+    stream: &'a TcpStream,
+    end: Instant,
+}
+
+impl Read for Until<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        // A timeout of zero is an error.
+        self.stream.set_read_timeout(Some(self.end.saturating_duration_since(Instant::now())))?;
+        self.stream.read(buffer)
+    }
 }
 
 /// Returns the length and the CRC-32 of a file.
@@ -77,7 +103,7 @@ pub fn end_abandoned(datastore: &mut Conversation) -> io::Result<()> {
 }
 
 /// Reads the words of a replica's command, none of which has a line end.
-fn read_command(link: &mut BufReader<TcpStream>) -> io::Result<Vec<String>> {
+fn read_command(link: &mut impl BufRead) -> io::Result<Vec<String>> {
     let head = rdb::line(link)?;
     let count = head.strip_prefix('*').and_then(|count| count.parse().ok()).filter(|count| *count <= 32);
     let count: usize = count.ok_or(io::ErrorKind::InvalidData)?;
@@ -148,20 +174,20 @@ impl Reload {
 
     /// Answers the first commands of a replica. Any other client gets one attempt at the secret.
     fn greet(&self, stream: TcpStream) -> io::Result<BufReader<TcpStream>> {
-        stream.set_read_timeout(Some(LINE_TIME))?;
         stream.set_nodelay(true)?;
-        let (mut link, mut has_logged_in) = (BufReader::new(stream), false);
+        let mut link = BufReader::new(Until { stream: &stream, end: Instant::now() + LOGIN_TIME });
+        let mut has_logged_in = false;
         for _ in 0..16 {
             let words = read_command(&mut link)?;
             let reply = match words.first().map(|name| name.to_ascii_uppercase()).as_deref() {
                 Some("PING") => "+PONG\r\n",
                 Some("AUTH") if words.last() == Some(&self.secret) => "+OK\r\n",
                 Some("REPLCONF") if has_logged_in => "+OK\r\n",
-                Some("PSYNC") if has_logged_in => return Ok(link),
+                Some("PSYNC") if has_logged_in => return Ok(BufReader::new(stream)),
                 _ => break,
             };
             has_logged_in |= words[0].eq_ignore_ascii_case("AUTH");
-            link.get_mut().write_all(reply.as_bytes())?;
+            (&stream).write_all(reply.as_bytes())?;
         }
         Err(io::ErrorKind::PermissionDenied.into())
     }

@@ -127,6 +127,8 @@ appendonly no
 # The datastore sends each checkpoint at once, and writes no file for it.
 repl-diskless-sync yes
 repl-diskless-sync-delay 0
+# No replica needs the later writes, whose backlog would cost time.
+repl-backlog-ttl 1
 ";
 
 /// The options that depend on the node's place, or on files of `init`.

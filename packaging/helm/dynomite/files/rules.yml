@@ -99,6 +99,20 @@ groups:
     annotations:
       summary: "The log of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its room for a replica that is behind"
       runbook_url: docs/monitoring.md#dynomitelogfilling
+  - alert: DynomiteWritesWillFail
+    expr: dynomite_log_full_in_seconds > 0 < 86400
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "The writes that another datacenter lacks will fill the disk of {{ $labels.instance }} in {{ $value | humanizeDuration }}"
+      runbook_url: docs/monitoring.md#dynomitewriteswillfail
+  - alert: DynomiteCheckpointFails
+    expr: dynomite_log_checkpoint_failed == 1
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} cannot take or reload its checkpoint"
+      runbook_url: docs/monitoring.md#dynomitecheckpointfails
   - alert: DynomiteLogOverflowed
     expr: dynomite_log_overflowed == 1
     for: 1m

@@ -105,6 +105,7 @@ save ""
 maxmemory-policy noeviction
 appendonly yes
 repl-diskless-sync-delay 0
+repl-backlog-ttl 1
 {{- else }}
 maxmemory-policy allkeys-lru
 {{- end }}
