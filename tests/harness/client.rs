@@ -8,7 +8,7 @@ use socket2::{Domain, Socket, Type};
 
 use crate::edges::{self, Edges, write_all};
 use crate::resp::{self, Value};
-use crate::until::TIMEOUT;
+use crate::until::{TIMEOUT, until};
 
 pub struct Client {
     stream: TcpStream,
@@ -92,6 +92,17 @@ impl Client {
     pub fn call<A: AsRef<[u8]>>(&mut self, args: impl IntoIterator<Item = A>) -> Value {
         self.send(&resp::request(args));
         self.reply()
+    }
+
+    /// Makes a datastore write its RDB file, which it refuses while a node takes a checkpoint.
+    #[track_caller]
+    pub fn save(&mut self) {
+        let mut reply = Value::ok();
+        until("no checkpoint is under way", || {
+            reply = self.ask("SAVE");
+            !reply.text().contains("already in progress")
+        });
+        assert_eq!(reply, Value::ok());
     }
 
     #[track_caller]

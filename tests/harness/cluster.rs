@@ -79,6 +79,7 @@ impl Shape {
     }
 
     /// The datastores lack a command that a reload needs.
+    #[must_use]
     pub fn without_checkpoints(self) -> Shape {
         self.datastore_options(&["--rename-command", "REPLICAOF", ""])
     }

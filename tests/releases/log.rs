@@ -110,7 +110,7 @@ impl Site {
     pub fn save(&self, release: &str, sample: &str) {
         for (host, mut datastore) in self.cluster.datastores().into_iter().enumerate() {
             if self.cluster.shape.kind == Kind::Redis {
-                assert_eq!(datastore.ask("SAVE"), Value::ok());
+                datastore.save();
             }
             tree::copy(
                 &host_directory(self.root.path(), host),
@@ -238,6 +238,19 @@ pub fn check_killed(release: &str) {
     // No client has got a reply to the decision, so it may count or not.
     let list = words_of(&site.cluster.client(0).ask("LRANGE proposed 0 -1"));
     assert!(["first", "first uncommitted"].contains(&list.as_str()), "{list}");
+}
+
+pub fn check_small_disk(release: &str) {
+    let (root, shape) = (tempfile::tempdir().expect("a directory"), shape(KILLED));
+    let (state, places) = (root.path().join("state"), places(&shape));
+    tree::copy(&host_directory(&directory(release).join(KILLED), 0).join("state"), &state);
+    let Some(datastore) = shape.start_datastore() else { return };
+    assert!(!datastore.client().ask("SETRANGE long 20000000 x").is_error());
+    let options = settings(&shape, &places[0], &places, Some(&datastore));
+    let options = NodeOptions { program: dynomite_tests::boot::daemon_on_small_disk(&state), ..options };
+    let mut node = Node::start_unchecked(options.line(&format!("state_directory: {}", state.display())));
+    assert_eq!(node.ended(), Some(1));
+    assert!(node.log().contains("MB free; nothing was changed: enlarge that disk"), "{}", node.log());
 }
 
 fn number(datastore: &mut Client, line: &str) -> Option<i64> {

@@ -128,6 +128,11 @@ fn the_log_of_killed_nodes_ends_its_doubt_and_its_proposed_decision() {
 }
 
 #[test]
+fn an_upgrade_stops_at_a_node_without_room_for_checkpoints() {
+    releases_with(log::KILLED).iter().for_each(|release| log::check_small_disk(release));
+}
+
+#[test]
 fn a_backup_restores_every_key() {
     releases_with(tools::BACKUP).iter().for_each(|release| tools::check_backup(release));
 }

@@ -22,7 +22,7 @@ fn writes_since_the_last_save_survive_the_death_of_all_processes() {
     let mut client = cluster.client(0);
     assert_eq!(client.ask("INCR n"), Value::Integer(1));
     cluster.until_equal();
-    cluster.datastores().iter_mut().for_each(|datastore| assert_eq!(datastore.ask("SAVE"), Value::ok()));
+    cluster.datastores().iter_mut().for_each(|datastore| datastore.save());
     (2..=100).for_each(|count| assert_eq!(client.ask("INCR n"), Value::Integer(count)));
     cluster.members.iter_mut().for_each(|member| member.node.kill());
     for member in &mut cluster.members {
@@ -64,7 +64,7 @@ fn an_edit_of_the_tokens_keeps_the_log() {
         |value: &str| (0..200).for_each(|at| assert_eq!(client.ask(&format!("SET k{at} {value}")), Value::ok()));
     set_all("old");
     cluster.until_equal();
-    cluster.datastores().iter_mut().for_each(|datastore| assert_eq!(datastore.ask("SAVE"), Value::ok()));
+    cluster.datastores().iter_mut().for_each(|datastore| datastore.save());
     set_all("new");
     let old = cluster.members[0].place.token.to_string();
     cluster.members.iter_mut().for_each(|member| member.node.kill());

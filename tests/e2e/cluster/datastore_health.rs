@@ -57,7 +57,7 @@ fn a_node_whose_datastore_was_emptied_waits_for_a_replica_that_is_down() {
 #[test]
 fn nodes_whose_datastores_restart_together_with_their_keys_do_not_wait_for_a_source() {
     let Some(mut cluster) = three_racks(&[]) else { return };
-    cluster.datastores().iter_mut().for_each(|datastore| assert_eq!(datastore.ask("SAVE"), Value::ok()));
+    cluster.datastores().iter_mut().for_each(|datastore| datastore.save());
     cluster.members.iter_mut().filter_map(|member| member.datastore.as_mut()).for_each(Datastore::kill);
     cluster.members.iter().for_each(|member| until("the node is not ready", || !is_ready(&member.node)));
     cluster.members.iter_mut().filter_map(|member| member.datastore.as_mut()).for_each(Datastore::restart);
@@ -161,7 +161,8 @@ fn a_node_is_not_ready_while_its_datastore_loads() {
     let node = Node::before(&datastore);
     let line = (0..150).fold("MSET".to_owned(), |line, key| line + &format!(" {key} {}", "v".repeat(1024)));
     let mut direct = datastore.client();
-    assert_eq!([direct.ask(&line), direct.ask("SAVE")], [Value::ok(), Value::ok()]);
+    assert_eq!(direct.ask(&line), Value::ok());
+    direct.save();
     datastore.kill();
     until("the node is not ready without its datastore", || !is_ready(&node));
     datastore.restart();

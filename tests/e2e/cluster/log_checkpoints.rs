@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use dynomite_tests::boot::daemon_on_small_disk;
 use dynomite_tests::datastore::with_newer;
 use dynomite_tests::resp::words;
 use dynomite_tests::{Client, Cluster, Datastore, Node, Shape, Value, until};
 
-use super::log_choice::start;
+use super::log_choice::{start, state};
 use super::log_rings::at_quorum;
 use super::status::admin;
 
@@ -88,7 +89,7 @@ fn sessions_that_were_renewed_after_the_last_save_outlive_the_death_of_all_proce
         };
         run_all(&mut client, ["SELECT 3".to_owned()].into_iter().chain(create("saved")));
         renew_checkpoints(&cluster);
-        cluster.datastores().iter_mut().for_each(|datastore| assert_eq!(datastore.ask("SAVE"), Value::ok()));
+        cluster.datastores().iter_mut().for_each(|datastore| datastore.save());
         run_all(&mut client, create("later"));
         for prefix in ["saved", "later"] {
             (1..100).for_each(|key| assert_eq!(client.ask(&format!("EXPIRE {prefix}{key} 3600")), Value::Integer(1)));
@@ -198,4 +199,24 @@ fn check_names_the_nodes_that_can_keep_no_checkpoint_and_no_reload_takes_foreign
         let report = report.split_whitespace().collect::<Vec<_>>().join(" ");
         code == Some(0) && report.contains("keys of another program in database 5") && report.contains("refuses PSYNC")
     });
+}
+
+#[test]
+fn a_plain_cluster_without_room_for_checkpoints_stays_plain() {
+    let Some(mut cluster) = Cluster::start(at_quorum(Shape::redis(1, 3, 1)).line("replication: plain")) else { return };
+    assert!(!cluster.client(0).ask("SETRANGE long 6000000 x").is_error());
+    cluster.until_equal();
+    let small = daemon_on_small_disk(&cluster.members[2].node.state_home());
+    cluster.members[2].node.settings.program = small;
+    for member in &mut cluster.members {
+        assert_eq!(member.node.stop(), Some(0));
+        member.node.settings.lines.retain(|line| !line.starts_with("replication:"));
+        member.node.settings.lines.push("replication: auto".to_owned());
+        member.node.restart();
+    }
+    let cause = "the checkpoints of the datastore need";
+    until("the node says why it is plain", || state(&cluster.members[2].node).contains(cause));
+    until("check says it", || admin(cluster.members[0].place.host, "check").1.contains(cause));
+    assert_eq!(cluster.client(2).ask("STRLEN long"), Value::Integer(6_000_001));
+    assert!(cluster.members.iter().all(|member| !member.node.has_log()));
 }

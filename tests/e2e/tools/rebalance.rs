@@ -103,7 +103,7 @@ fn a_crash_of_everything_after_each_rack_has_shrunk_loses_no_key() {
     let Some(()) = site.start_healthy(&hosts) else { return };
     let (file, password) = (site.file(hosts[0]), site.read("password"));
     for (_, datastore) in &site.running {
-        assert_eq!(datastore.client().logged_in(Some(&password)).ask("SAVE"), Value::ok());
+        datastore.client().logged_in(Some(&password)).save();
     }
     let written = under_load(site.client(hosts[0]), |_| {
         run(&file, &format!("admin decommission {},{},{}", hosts[1].0, hosts[3].0, hosts[5].0), 0);

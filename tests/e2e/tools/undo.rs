@@ -19,7 +19,7 @@ fn a_file_that_is_put_back_is_reported_and_its_missing_keys_are_restored() {
     cluster.until_equal();
     let (wanted, copy) = (read_all(&mut client), directory.path().join("copy.rdb"));
     for mut datastore in cluster.datastores() {
-        assert_eq!(datastore.ask("SAVE"), Value::ok());
+        datastore.save();
         fs::copy(Path::new(&datastore.ask("CONFIG GET dir").elements()[1].text()).join("dump.rdb"), &copy).unwrap();
     }
     for line in ["FLUSHALL", "FUNCTION FLUSH", "SET key7 newer"] {
