@@ -209,8 +209,9 @@ dyn_o_mite:
   # Bytes, 1048576 to 1099511627776. Live
   # log_bytes_max: 268435456
 
-  # The size up to which the log's files keep entries for an absent replica, and since the datastore's last
-  # RDB save. The log never takes more than half of the room that its file system has for it.
+  # The size up to which the log's files keep entries for an absent rack. A store keeps further ones for its
+  # checkpoint and for other datacenters. The log takes at most half of the room that its file system has for
+  # it.
   # Bytes, 1048576 to 1125899906842624. Live
   log_disk_bytes_max: 8589934592
 

@@ -64,7 +64,7 @@ pub struct Checkpointer {
     pub orders: Sender<Order>,
     pub answers: Receiver<Answer>,
     /// The thread has a weak reference.
-    pub _is_wanted: Arc<()>,
+    pub is_wanted: Arc<()>,
 }
 
 pub enum Command {

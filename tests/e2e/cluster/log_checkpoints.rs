@@ -179,6 +179,18 @@ fn a_damaged_checkpoint_is_not_loaded_and_the_datastore_is_rebuilt() {
         (figures(&cluster, "reloads"), cluster.datastores()[2].ask("DBSIZE")),
         (vec![0; 3], Value::Integer(100))
     );
+    until("the warning ends", || !admin(cluster.members[0].place.host, "check").1.contains("the reload has failed"));
+}
+
+#[test]
+fn a_small_disk_has_a_small_reserve_and_gets_checkpoints() {
+    let Some(mut cluster) = start_store(Shape::log(1, 3, 1)) else { return };
+    let node = &mut cluster.members[2].node;
+    assert_eq!(node.stop(), Some(0));
+    node.settings.program = daemon_on_small_disk(&node.state_home());
+    node.restart();
+    cluster.until_led();
+    renew_checkpoints(&cluster);
 }
 
 #[test]

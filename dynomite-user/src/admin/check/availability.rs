@@ -64,6 +64,11 @@ fn may_withhold_keys(report: &NodeReport) -> bool {
 /// replica without it does not count.
 fn serves(replicas: &[&MemberRow], has_log: bool) -> bool {
     let needs_quorum = replicas.iter().copied().filter_map(levels_of).any(Consistency::needs_quorum);
+    let full = || replicas.iter().filter(|replica| log_of(replica).is_some_and(|log| log.full));
+    let leads = |replica: &&MemberRow| log_of(replica).is_some_and(|log| log.leader == replica.address());
+    if needs_quorum && (2 * full().count() >= replicas.len() || full().any(leads)) {
+        return false;
+    }
     let (mut voters, mut readable) = (0, 0);
     for replica in replicas {
         let is_readable = matches!(state_of(replica), "NORMAL" | "LEAVING")
@@ -196,6 +201,22 @@ mod tests {
         };
         assert_eq!(with_doubts(0).unwrap(), "All keys are served.");
         assert_eq!(with_doubts(1).unwrap(), "All keys are served, but not by dc2.");
+    }
+
+    #[test]
+    fn a_range_is_not_served_while_the_log_of_its_leader_or_of_a_majority_is_full() {
+        for (full, unserved) in [(&[1][..], 0), (&[0], 100), (&[1, 2], 100)] {
+            let members = [0, 1, 2].map(|at| {
+                let levels = Some(Consistency { read: "DC_QUORUM".into(), write: "DC_QUORUM".into() });
+                let mut report = NodeReport { state: "NORMAL".into(), levels, ..NodeReport::default() };
+                let (leader, full, state_code) = ("h0:1".to_owned(), full.contains(&at), LogCode::Ready);
+                report.figures.log =
+                    Some(LogStatus { enabled: true, leader, full, state_code, ..LogStatus::default() });
+                let (host, rack) = (format!("h{at}"), format!("r{at}"));
+                MemberRow { host, port: 1, rack, tokens: vec![0], report: Some(report), ..MemberRow::default() }
+            });
+            assert_eq!(judge(&members).unwrap().unserved_percent, unserved, "{full:?}");
+        }
     }
 
     #[test]

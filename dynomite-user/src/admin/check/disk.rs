@@ -29,6 +29,9 @@ pub(super) fn judge(member: &MemberRow, log: &LogStatus, reports: &Reports<'_>, 
     }
     if log.full {
         let action = match log.full_in_seconds {
+            0 if log.checkpoint_trouble.is_some() => {
+                "its files wait for a checkpoint: remove the cause that its warning names"
+            }
             0 => "bring back any missing replica; if none is missing, lower the load or raise log_bytes_max",
             _ => FOR_DATACENTER,
         };

@@ -26,8 +26,8 @@ use crate::private_files;
 const PERIOD: Duration = Duration::from_secs(1);
 /// A file is synced after so many bytes, so that no sync of the log waits for much of it.
 const SYNC_BYTES: u64 = 4 << 20;
-/// A checkpoint leaves so much of its disk to the log.
-const RESERVE_BYTES: u64 = 64 << 20;
+/// A checkpoint leaves a sixteenth of its disk to the log, and at most so much.
+const RESERVE_BYTES_MAX: u64 = 64 << 20;
 
 /// A reason that will not pass by itself.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ pub fn start(cluster: Arc<Cluster>) -> Checkpointer {
         Worker { cluster, directory, is_wanted: Arc::downgrade(&is_wanted), reload: None, may_be_replica: true };
     let thread = std::thread::Builder::new().name("checkpoints".to_owned());
     thread.spawn(move || worker.run(&received, &answer)).expect("the thread of the checkpoints can be started");
-    Checkpointer { orders, answers, _is_wanted: is_wanted }
+    Checkpointer { orders, answers, is_wanted }
 }
 
 /// Returns true for an error that the datastore will not repeat when it is back or idle.
@@ -167,7 +167,7 @@ impl Worker {
         let path = rdb_path(&self.directory, file.number);
         // A Redis exits when its master sends a damaged file.
         if reloads::checksum(&path).ok() != Some((file.bytes, file.crc32)) {
-            bail!(Impossible(format!("{} is damaged", path.display())));
+            bail!(Impossible(format!("{} is damaged or missing", path.display())));
         }
         self.may_be_replica = true;
         let mut reload = Reload::prepare(datastore)?;
@@ -243,9 +243,10 @@ struct Sink<'a> {
 impl Sink<'_> {
     fn check_room(&self) -> anyhow::Result<()> {
         let disk = rustix::fs::fstatvfs(&self.file)?;
-        let (directory, megabytes) = (self.worker.directory.display(), (self.bytes + RESERVE_BYTES) >> 20);
+        let reserve = (disk.f_blocks.saturating_mul(disk.f_frsize) / 16).min(RESERVE_BYTES_MAX);
+        let (directory, megabytes) = (self.worker.directory.display(), (self.bytes + reserve) >> 20);
         ensure!(
-            disk.f_bavail.saturating_mul(disk.f_frsize) >= RESERVE_BYTES,
+            disk.f_bavail.saturating_mul(disk.f_frsize) >= reserve,
             "{directory} needs over {megabytes} MB of free room"
         );
         Ok(())

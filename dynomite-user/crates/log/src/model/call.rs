@@ -264,7 +264,9 @@ impl Failure {
         match self {
             Failure::NoReplica => "Peer: Peer Node is not connected (no replica of the key can serve)",
             Failure::NoLeader => "Dynomite: Failed to achieve Quorum (the replicas of the key have no leader)",
-            Failure::LogFull => "Dynomite: The replication log is full (log_bytes_max), so nothing is executed",
+            Failure::LogFull => {
+                "Dynomite: The replication log is full (log_bytes_max, or the disk), so nothing is executed"
+            }
             Failure::DiskFailed => "Dynomite: The replication log cannot be written, so nothing is executed",
             Failure::Unlogged => {
                 "Dynomite: The replication log cannot be written, and the request may still take effect"

@@ -32,6 +32,8 @@ pub struct Checkpoints {
 struct Retry {
     trouble: Option<String>,
     at: Moment,
+    /// The node has given up its checkpoint, so the next one ends the trouble.
+    has_given_up: bool,
 }
 
 #[derive(Default)]
@@ -103,6 +105,7 @@ impl Writer {
     }
 
     fn on_checkpoint_failure(&mut self, failure: Answer, is_take: bool) {
+        let has_given_up = matches!(failure, Answer::Impossible(_));
         let (why, pause) = match failure {
             Answer::Failed(why) => (why, AFTER_FAILURE),
             Answer::Impossible(why) => {
@@ -116,7 +119,7 @@ impl Writer {
         if retry.trouble.as_ref() != Some(&why) {
             tracing::warn!("{why}");
         }
-        *retry = Retry { trouble: Some(why), at: self.cx.now + pause };
+        *retry = Retry { trouble: Some(why), at: self.cx.now + pause, has_given_up };
     }
 
     /// Lets the next checkpoint begin although the log is short.
@@ -241,7 +244,10 @@ impl Writer {
             self.store_manifest(file);
             // The next report lets a former owner delete its keys.
             self.out.files.extend(is_first.then_some((0, FileChange::Sync)));
-            self.checkpoints = Checkpoints { load: std::mem::take(&mut self.checkpoints.load), ..Default::default() };
+            let load = std::mem::take(&mut self.checkpoints).load;
+            if !load.has_given_up {
+                self.checkpoints.load = load;
+            }
             self.cx.counts.checkpoints += 1;
         }
     }
