@@ -201,9 +201,9 @@ fn a_reload_that_is_cut_short_begins_again() {
         }
         world.run(delay);
         if kills_node {
-            world.restart_all(|_| ())
+            world.restart_all(|_| ());
         } else {
-            world.restart_datastore(0)
+            world.restart_datastore(0);
         }
         keys(&mut world);
         assert_eq!(ask(&mut world, 0, 1, "TTL k;INCR k"), ":-1\r\n:3\r\n", "after {delay} ms, {kills_node}");

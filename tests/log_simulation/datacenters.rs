@@ -60,9 +60,9 @@ fn writes_fail_at_the_end_of_the_room_until_the_datacenter_returns_or_is_removed
         assert!(accepted < 70 && status(&world, 0).is_full, "{accepted}");
         world.run(6000);
         if returns {
-            world.cuts.clear()
+            world.cuts.clear();
         } else {
-            world.remove(1)
+            world.remove(1);
         }
         world.run(6000);
         assert!(write(&mut world, 0, 99) && status(&world, 0).full_in.is_none(), "{returns}");

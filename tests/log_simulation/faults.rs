@@ -195,7 +195,7 @@ pub fn inject(fault: Fault, at: usize, world: &mut World) {
         }
         Fault::Blackout => world.members().into_iter().for_each(|at| inject(Fault::PowerFailure, at, world)),
         Fault::DatastoresRestart => {
-            world.members().into_iter().for_each(|at| inject(Fault::DatastoreEmptied, at, world))
+            world.members().into_iter().for_each(|at| inject(Fault::DatastoreEmptied, at, world));
         }
         Fault::FlushMarker => {
             let nodes = if world.random.bool() { at..at + 1 } else { 0..count };

@@ -162,7 +162,7 @@ fn each_fault_has_one_line() {
         ("PROBLEM  b:1: it fails", 9, true),
     ] {
         let checkpoint_trouble = Some("it fails".to_owned());
-        let log = api::LogStatus { checkpoint_trouble, checkpoint_bytes, reloading, ..led() };
+        let log = api::LogStatus { checkpoint_bytes, checkpoint_trouble, reloading, ..led() };
         finds(line, |report| report.figures.log = Some(log.clone()));
     }
     for (level, backlog_percent) in [("WARNING", 10), ("PROBLEM", 90)] {
