@@ -12,6 +12,9 @@ use crate::model::{Level, Request};
 use crate::ring::index_of;
 use crate::world::World;
 
+/// A write at `dc_one` is on a replica's disk so many milliseconds after it has reached that replica.
+const SYNC_PERIOD: u64 = 1000;
+
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Lost {
     pub log: bool,
@@ -231,6 +234,11 @@ impl Losses {
         let all_racks = taking.map(|loss| loss.rack).collect::<BTreeSet<_>>().len();
         let loses_data = episode.losses.iter().any(|loss| loss.lost.data);
         if episode.racks_without(|lost| lost.may_take(request)) == self.racks.len() && loses_data {
+            return true;
+        }
+        let is_unsynced = request.ended() + SYNC_PERIOD >= episode.settled;
+        let is_forgotten = episode.racks_without(|lost| lost.may_forget(request)) == self.racks.len();
+        if request.level == Level::One && is_unsynced && is_forgotten {
             return true;
         }
         // A datastore that loses its data gets them back from its log and one complete replica.
