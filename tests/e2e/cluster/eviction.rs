@@ -130,7 +130,9 @@ fn check_eviction_without_copies(cluster: &Cluster, midway: impl Fn()) {
 
 #[test]
 fn full_datastores_go_on_without_copies() {
-    let Some(cluster) = start(Shape::log(1, 3, 1).line("write_consistency: dc_quorum")) else { return };
+    let Some(cluster) = start(Shape::log(1, 3, 1).without_checkpoints().line("write_consistency: dc_quorum")) else {
+        return;
+    };
     evict(&cluster, SMALL_CACHE);
     check_eviction_without_copies(&cluster, || {});
 }

@@ -425,7 +425,8 @@ fn push_in_vain(cluster: &mut Cluster, leader: usize, value: &str) {
 #[test]
 fn of_two_tainted_values_that_one_stays_in_which_no_write_counts_twice() {
     let directory = tempfile::tempdir().unwrap();
-    let shape = at_quorum(Shape::log(1, 3, 1)).line(&format!("state_directory: {}", directory.path().display()));
+    let shape = at_quorum(Shape::log(1, 3, 1).without_checkpoints())
+        .line(&format!("state_directory: {}", directory.path().display()));
     let Some((mut cluster, first)) = start(shape) else { return };
     // No log has the first element, so the replica that loses its data cannot make the list from its log.
     cluster.datastores().iter_mut().for_each(|datastore| _ = datastore.ask("RPUSH list old"));

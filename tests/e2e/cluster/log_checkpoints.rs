@@ -187,10 +187,10 @@ fn a_small_disk_has_a_small_reserve_and_gets_checkpoints() {
     let Some(mut cluster) = start_store(Shape::log(1, 3, 1)) else { return };
     let node = &mut cluster.members[2].node;
     assert_eq!(node.stop(), Some(0));
+    std::fs::remove_file(&rdb_files(node)[0]).unwrap();
     node.settings.program = daemon_on_small_disk(&node.state_home());
     node.restart();
-    cluster.until_led();
-    renew_checkpoints(&cluster);
+    until("the node has a new checkpoint", || figures(&cluster, "checkpoints")[2] > 0);
 }
 
 #[test]

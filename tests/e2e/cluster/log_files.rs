@@ -13,6 +13,7 @@ use super::log_rings::at_quorum;
 fn start(replication: &str, directory: &Path) -> Option<Cluster> {
     let shape = at_quorum(Shape::redis(1, 3, 1)).line(&format!("replication: {replication}"));
     let cluster = Cluster::start(shape.line(&format!("state_directory: {}", directory.display())))?;
+    cluster.until_led();
     assert_eq!(cluster.client(0).ask("INCR n"), Value::Integer(1));
     cluster.until_equal();
     Some(cluster)

@@ -29,9 +29,10 @@ fn writes(cluster: &Cluster) -> Vec<String> {
 #[test]
 fn the_survivor_of_two_racks_goes_on_and_the_other_one_copies_only_the_written_keys() {
     let directory = tempfile::tempdir().unwrap();
-    let Some(mut cluster) = start(2, directory.path(), &["log_bytes_max: 1MB", "log_disk_bytes_max: 1MB"]) else {
-        return;
-    };
+    // The files that a checkpoint needs would bring some of the keys without a copy.
+    let shape = Shape::log(1, 2, 1).without_checkpoints().line("log_bytes_max: 1MB").line("log_disk_bytes_max: 1MB");
+    let shape = shape.line(&format!("state_directory: {}", directory.path().display()));
+    let Some(mut cluster) = start_with_quorum(shape) else { return };
     assert_eq!(cluster.client(0).ask("MSET old 1 older 1"), Value::ok());
     cluster.until_equal();
     assert_eq!(cluster.members[0].node.stop(), Some(0));

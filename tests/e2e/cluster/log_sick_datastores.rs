@@ -115,7 +115,7 @@ fn full_datastores_serve_what_a_full_redis_serves() {
 
 #[test]
 fn a_datastore_that_restarts_empty_is_rebuilt_from_full_ones() {
-    let Some(mut cluster) = start(at_quorum(Shape::log(1, 2, 1))) else { return };
+    let Some(mut cluster) = start(at_quorum(Shape::log(1, 2, 1).without_checkpoints())) else { return };
     let (mut client, library) = (cluster.client(0), "#!lua name=own\nredis.register_function('f', function() end)");
     assert_eq!([client.ask("SET k v"), client.call(["FUNCTION", "LOAD", library])], [Value::ok(), Value::bulk("own")]);
     cluster.until_equal();
