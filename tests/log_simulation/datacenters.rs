@@ -62,7 +62,9 @@ fn writes_fail_at_the_end_of_the_room_until_the_datacenter_returns_or_is_removed
         if returns {
             world.cuts.clear();
         } else {
-            world.remove(1);
+            world.kill(1, true);
+            world.nodes[1].place.has_left = true;
+            world.set_tokens(1, Vec::new());
         }
         world.run(6000);
         assert!(write(&mut world, 0, 99) && status(&world, 0).full_in.is_none(), "{returns}");

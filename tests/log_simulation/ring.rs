@@ -113,7 +113,7 @@ impl World {
         !(0..self.nodes.len()).filter(is_beside).any(|other| has_one(&other))
     }
 
-    fn set_tokens(&mut self, at: usize, tokens: Vec<u32>) {
+    pub fn set_tokens(&mut self, at: usize, tokens: Vec<u32>) {
         tracing::info!(
             "{} ms: node {at} has the tokens {:?}",
             self.now,
