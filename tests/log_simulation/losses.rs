@@ -236,7 +236,7 @@ impl Losses {
         if episode.racks_without(|lost| lost.may_take(request)) == self.racks.len() && loses_data {
             return true;
         }
-        let is_unsynced = request.ended() + SYNC_PERIOD >= episode.settled;
+        let is_unsynced = request.ended().saturating_add(SYNC_PERIOD) >= episode.settled;
         let is_forgotten = episode.racks_without(|lost| lost.may_forget(request)) == self.racks.len();
         if request.level == Level::One && is_unsynced && is_forgotten {
             return true;
