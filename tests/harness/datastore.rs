@@ -157,7 +157,14 @@ impl Datastore {
         self.restart();
     }
 
-    /// Restarts it at the same address, without data.
+    /// Restarts it without the RDB file that SAVE or a reload has left.
+    pub fn restart_empty(&mut self) {
+        self.kill();
+        let _ = std::fs::remove_file(self.directory.path().join("dump.rdb"));
+        self.restart();
+    }
+
+    /// Restarts it at the same address, with only the data of its RDB file.
     pub fn restart(&mut self) {
         self.kill();
         let mut command = match &self.netns {

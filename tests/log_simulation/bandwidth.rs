@@ -175,5 +175,6 @@ fn the_entries_of_an_outage_cross_a_very_slow_link_once() {
     }
     let [right, wrong] = with_and_without(Rule::SlowPiece, || values_sent(after_outage(40_000, 256 << 10)));
     assert!(VALUES_SENT.contains(&right) && wrong > right, "{right} and {wrong}");
-    assert!(wrong < 20, "a repeated request has doubled the later replies, too: {wrong} values");
+    // Each of three replicas repeats its request up to four times, and each repetition costs one value.
+    assert!(wrong <= 10 + 3 * 4, "a repeated request has doubled the later replies, too: {wrong} values");
 }

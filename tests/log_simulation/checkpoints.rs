@@ -3,7 +3,7 @@
 use dynomite_log::rules::Rule;
 
 use crate::datastore::{Datastore, Policy};
-use crate::histories::{QUORUM, cluster, isolate, status, values, with_and_without};
+use crate::histories::{QUORUM, cluster, isolate, resolve_losses, status, values, with_and_without};
 use crate::shards::{HALF, ask, fill, keys, start};
 use crate::world::World;
 
@@ -65,7 +65,9 @@ fn datastores_that_all_restart_empty_get_their_keys_from_their_own_hosts() {
                 true => black_out(&mut world, 100, Vec::new()),
                 false => (0..racks).for_each(|at| world.empty_datastore(at)),
             }
-            let is_whole = keys(&mut world).len() == 42 && values(&mut world, "n") == vec!["60"; racks];
+            let is_whole = resolve_losses(&mut world) == 0
+                && keys(&mut world).len() == 42
+                && values(&mut world, "n") == vec!["60"; racks];
             (is_whole, has_loss(&world), count(&world, |counts| counts.keys_copied) == copied)
         };
         let [with, without] = with_and_without(Rule::Reload, case);
@@ -235,6 +237,7 @@ fn an_operator_can_give_up_checkpoints_that_no_datastore_can_get() {
     (0..3).for_each(|at| world.empty_datastore(at));
     world.run(2000);
     assert!(world.nodes.iter_mut().all(|node| node.writer.as_mut().unwrap().resolve()));
+    assert_eq!(resolve_losses(&mut world), 1);
     assert_eq!((keys(&mut world).contains(&"k1".to_owned()), has_loss(&world)), (false, true));
 }
 
@@ -256,6 +259,7 @@ fn keys_that_have_moved_in_every_rack_survive_a_restart_of_all_datastores() {
         world.nodes.iter_mut().for_each(|node| node.checkpoint_millis = 0);
         black_out(&mut world, 100, Vec::new());
         world.run(6000);
+        resolve_losses(&mut world);
         keys(&mut world).len()
     };
     let [with, without] = with_and_without(Rule::SavedSuccessor, case);

@@ -204,6 +204,20 @@ impl World {
         self.lose_files(at, true);
     }
 
+    /// The node closes its files, and reads them again as a copy.
+    pub fn fail_sync(&mut self, at: usize) {
+        let node = &mut self.nodes[at];
+        let Some(writer) = node.writer.as_mut().filter(|writer| writer.is_open()) else { return };
+        writer.on_disk_failed(Default::default());
+        if self.random.bool() {
+            node.files.lose_unsynced(None);
+        }
+        node.files.is_copy = true;
+        self.meter.on_log_lost();
+        self.disconnect(at);
+        self.drop_links(at);
+    }
+
     /// The files lose what was not synced, and nothing shows that: the host has not restarted.
     #[cfg(test)]
     pub fn cut_files(&mut self, at: usize) {

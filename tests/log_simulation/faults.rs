@@ -39,6 +39,8 @@ pub enum Fault {
     SlowDatastore,
     /// A sync takes up to a second and a half, until `Start`.
     SlowDisk,
+    /// A sync returns an error, and the kernel may drop what the disk lacks.
+    SyncFails,
     /// Another client flushes the database of the marker, in one datastore or in all. memcached evicts the markers.
     FlushMarker,
     Join,
@@ -97,7 +99,7 @@ impl Fault {
     /// Returns what the host may lose. `None`: nothing.
     pub fn loss(self) -> Option<Lost> {
         let (log, data) = match self {
-            Fault::StopWithoutFiles | Fault::Restore(Restored::Files) => (true, false),
+            Fault::StopWithoutFiles | Fault::Restore(Restored::Files) | Fault::SyncFails => (true, false),
             Fault::DatastoreRollback | Fault::DatastoreEmptied | Fault::FlushKeys => (false, true),
             Fault::Restore(part) => (part == Restored::Host, true),
             Fault::PowerFailure | Fault::DiskLost | Fault::Amnesia | Fault::Remove | Fault::RemoveRunning => {
@@ -193,6 +195,7 @@ pub fn inject(fault: Fault, at: usize, world: &mut World) {
             let node = &mut world.nodes[at];
             node.sync_millis = node.sync_millis % SLOW_SYNC + SLOW_SYNC * world.random.u64(1..15);
         }
+        Fault::SyncFails => world.fail_sync(at),
         Fault::Blackout => world.members().into_iter().for_each(|at| inject(Fault::PowerFailure, at, world)),
         Fault::DatastoresRestart => {
             world.members().into_iter().for_each(|at| inject(Fault::DatastoreEmptied, at, world));

@@ -101,6 +101,10 @@ impl Features {
         Features::of(&chosen)
     }
 
+    pub fn without(self, features: &[Feature]) -> Features {
+        Features(self.0 & !Features::of(features).0)
+    }
+
     pub fn has(self, feature: Feature) -> bool {
         self.0 & 1 << feature as u32 != 0
     }

@@ -3,7 +3,7 @@
 use dynomite_log::rules::Rule;
 
 use crate::datastore::OWN_DATABASE;
-use crate::histories::{QUORUM, cluster, status, values, with_and_without};
+use crate::histories::{QUORUM, cluster, resolve_losses, status, values, with_and_without};
 use crate::outages::lost;
 use crate::shards::{ask, keys};
 use crate::world::World;
@@ -26,7 +26,8 @@ fn a_flush_of_only_the_markers_causes_no_rebuild() {
             if !is_idle {
                 ask(&mut world, 0, 0, "INCR n");
             }
-            world.run(3000);
+            resolve_losses(&mut world);
+            world.run(1000);
             assert!((0..count).all(|at| world.has_marker(at, |marker| marker.is_whole)));
             (rebuilds(&world) == before, values(&mut world, "n"))
         });

@@ -2,7 +2,7 @@
 
 use dynomite_tests::resp::words;
 
-use crate::histories::{QUORUM, cluster, isolate, status, values};
+use crate::histories::{QUORUM, cluster, isolate, resolve_losses, status, values};
 use crate::outages::lost;
 use crate::shards::{ask, keys, replies};
 
@@ -30,7 +30,8 @@ fn a_datastore_that_is_half_rebuilt_does_not_become_the_source_by_losing_its_mar
         }
         world.run(1500);
         world.cuts.clear();
-        world.run(5000);
+        resolve_losses(&mut world);
+        world.run(1000);
         assert_eq!(values(&mut world, "k0"), ["1", "1"], "node {flushed} is flushed after {writes} writes");
     }
 }
@@ -115,7 +116,8 @@ fn a_flush_is_reported_as_a_loss_if_all_other_datastores_come_back_empty() {
             world.start(at);
             world.run(3000);
         }
-        let expected = if emptied == 2 && !keeps_logs { (0, 1) } else { (3, 0) };
+        resolve_losses(&mut world);
+        let expected = if emptied == 2 { (0, 1) } else { (3, 0) };
         assert_eq!((keys(&mut world).len(), lost(&world)), expected);
     }
 }

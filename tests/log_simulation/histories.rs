@@ -42,6 +42,13 @@ pub fn status(world: &World, at: usize) -> Status {
     world.nodes[at].writer.as_ref().unwrap().status()
 }
 
+/// Waits, and gives the order to go on to each node that asks for it. Returns the number of those nodes.
+pub fn resolve_losses(world: &mut World) -> usize {
+    world.run(4000);
+    let asking: Vec<usize> = world.members().into_iter().filter(|at| status(world, *at).awaits_resolve).collect();
+    asking.into_iter().filter(|at| world.resolve(*at)).count()
+}
+
 /// Returns the value of a string in each datastore.
 pub fn values(world: &mut World, key: &str) -> Vec<String> {
     let millis = world.wall_millis(0);
@@ -90,6 +97,10 @@ fn killed_nodes_without_a_directory_are_not_rebuilt_from_one_that_has_stopped_ea
             }
             // A read is right or fails, also in the first moments.
             let read = ask(&mut world, 2, 2, &format!("{QUORUM};EXISTS new0-0"));
+            world.run(2000);
+            if !status(&world, 0).diverged_from.is_empty() {
+                assert!(world.resolve(0));
+            }
             (keys(&mut world).len(), read.contains(":0"))
         };
         let [right, wrong] = with_and_without(Rule::History, case);
@@ -98,28 +109,26 @@ fn killed_nodes_without_a_directory_are_not_rebuilt_from_one_that_has_stopped_ea
 }
 
 #[test]
-fn a_killed_node_without_a_directory_keeps_the_writes_that_only_its_datastore_has() {
+fn a_node_that_has_lost_its_log_discards_the_writes_that_only_its_datastore_has_and_reports_them() {
     let writes = ["INCRBY n 10", "SET own 1", "DEL gone"];
     for (racks, count) in [(&[3][..], 1), (&[3], 3), (&[2, 1], 3)] {
-        let case = || {
-            let mut world = cluster(racks, true);
-            assert_eq!(ask(&mut world, 0, 0, "MSET n 1 gone 1 kept 1"), "+OK\r\n");
-            let rebuilds = [0, 1].map(|at| status(&world, at).counts.rebuilds);
-            isolate(&mut world, 2);
-            writes[..count].iter().for_each(|line| assert!(!ask(&mut world, 2, 2, line).starts_with('-')));
-            world.kill(2, true);
-            assert_eq!(ask(&mut world, 0, 0, "INCRBY n 100;SET other 1"), ":101\r\n+OK\r\n");
-            // The links end, and with them the entries on their way.
-            world.run(2500);
-            world.cuts.clear();
-            world.start(2);
-            let keys = keys(&mut world).join(" ");
-            assert_eq!([0, 1].map(|at| status(&world, at).counts.rebuilds), rebuilds);
-            (keys, values(&mut world, "n").remove(0))
-        };
-        let [right, wrong] = with_and_without(Rule::History, case);
-        let expected = if count == 1 { "gone kept n other" } else { "kept n other own" };
-        assert_eq!((right, &wrong.1[..]), ((expected.to_owned(), "111".to_owned()), "101"), "{racks:?} {count}");
+        let mut world = cluster(racks, true);
+        assert_eq!(ask(&mut world, 0, 0, "MSET n 1 gone 1 kept 1"), "+OK\r\n");
+        let rebuilds = [0, 1].map(|at| status(&world, at).counts.rebuilds);
+        isolate(&mut world, 2);
+        writes[..count].iter().for_each(|line| assert!(!ask(&mut world, 2, 2, line).starts_with('-')));
+        world.kill(2, true);
+        assert_eq!(ask(&mut world, 0, 0, "INCRBY n 100;SET other 1"), ":101\r\n+OK\r\n");
+        // The links end, and with them the entries on their way.
+        world.run(2500);
+        world.cuts.clear();
+        world.start(2);
+        assert_eq!(keys(&mut world), ["gone", "kept", "n", "other"], "{racks:?} {count}");
+        assert_eq!([0, 1].map(|at| status(&world, at).counts.rebuilds), rebuilds);
+        assert_eq!(
+            (values(&mut world, "n"), status(&world, 0).loss.entries),
+            (vec!["101".to_owned(); 3], count as u64 - 1)
+        );
     }
 }
 
@@ -147,13 +156,13 @@ fn diverged() -> World {
 }
 
 #[test]
-fn sides_that_cannot_merge_delete_nothing_and_the_majority_serves() {
+fn sides_that_cannot_merge_delete_nothing_and_elect_no_leader_that_may_lack_quorum_writes() {
     let mut world = diverged();
     for restarted in [2, 0] {
         assert_eq!(counts(&mut world), [6, 6, 20]);
         assert_eq!([0, 1, 2].map(|at| status(&world, at).diverged_from.len()), [0, 0, 2]);
         assert!(status(&world, 2).obstacle.unwrap().cause.contains("cannot be merged"));
-        assert_eq!(ask(&mut world, 2, 2, &format!("{QUORUM};EXISTS new0")), "+OK\r\n:1\r\n");
+        assert_eq!((ask(&mut world, 2, 2, "EXISTS new0"), world.leader()), (":1\r\n".to_owned(), None));
         world.kill(restarted, true);
         world.start(restarted);
         world.run(5000);
@@ -173,19 +182,6 @@ fn one_order_of_the_operator_decides_whose_keys_stay() {
         assert_eq!(ask(&mut world, 1, 1, &format!("{QUORUM};INCR n")), "+OK\r\n:1\r\n");
         assert!(!world.nodes[at].writer.as_mut().unwrap().resolve());
     }
-}
-
-#[test]
-fn a_datastore_whose_own_writes_cannot_be_merged_after_an_overflow_is_set_aside() {
-    let mut world = cluster(&[3], true);
-    isolate(&mut world, 2);
-    (0..2).for_each(|round| write(&mut world, 2, 2, &format!("own{round}-"), 2));
-    world.kill(2, true);
-    overflow(&mut world, 0);
-    world.cuts.clear();
-    world.start(2);
-    world.run(6000);
-    assert_eq!((counts(&mut world), status(&world, 2).diverged_from.len()), (vec![1, 1, 4], 2));
 }
 
 #[test]
@@ -248,25 +244,7 @@ fn a_flushed_datastore_with_unlogged_writes_deletes_no_key_elsewhere() {
     world.run(2500);
     world.cuts.clear();
     world.start(2);
-    assert_eq!(keys(&mut world), ["a", "b", "c", "d", "own"]);
-}
-
-#[test]
-fn a_node_that_has_lost_its_log_is_not_rebuilt_from_a_replica_that_has_only_skipped_its_writes() {
-    for delay in [0, 5000] {
-        let mut world = cluster(&[3], true);
-        stop(&mut world, 0);
-        assert_eq!(ask(&mut world, 1, 1, &format!("{QUORUM};SET k 1")), "+OK\r\n+OK\r\n");
-        overflow(&mut world, 1);
-        world.kill(1, true);
-        world.empty_datastore(2);
-        world.start(0);
-        world.run(delay);
-        world.start(1);
-        world.run(8000);
-        assert_eq!(values(&mut world, "k"), ["1"; 3], "the node starts after {delay} ms");
-        assert_eq!(status(&world, 0).loss.entries, 0);
-    }
+    assert_eq!(keys(&mut world), ["a", "b", "c", "d"]);
 }
 
 #[test]

@@ -139,6 +139,12 @@ impl World {
         !keys.is_empty()
     }
 
+    /// The operator orders that the keys of this node stay. Returns false if the node needs no such order.
+    pub fn resolve(&mut self, at: usize) -> bool {
+        self.nodes[at].has_news = true;
+        self.nodes[at].writer.as_mut().is_some_and(Writer::resolve)
+    }
+
     /// The operator orders a rebuild. Returns false if the node is down, or reaches no complete replica.
     pub fn rebuild(&mut self, at: usize) -> bool {
         self.meter.on_loss();

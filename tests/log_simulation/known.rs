@@ -27,19 +27,38 @@ pub struct Evidence<'a> {
     pub key: Option<&'a KeyCase<'a>>,
 }
 
-pub const KNOWN: &[Known] = &[Known {
-    name: "flushed datastore serves until it is noticed",
-    description: "A flush is noticed after a second at `dc_one`, and at every level before the first count of the keys.",
-    kinds: &[Kind::Value, Kind::Differing],
-    applies: |evidence| evidence.meets_unnoticed_flush(),
-    example: (&[Feature::Flushes], &[Fault::FlushKeys], 0),
-}];
+pub const KNOWN: &[Known] = &[
+    Known {
+        name: "flushed datastore serves until it is noticed",
+        description: "A flush is noticed after a second at `dc_one`, and at every level before the first count of the keys.",
+        kinds: &[Kind::Value, Kind::Differing],
+        applies: |evidence| evidence.meets_unnoticed_flush(),
+        example: (&[Feature::Flushes], &[Fault::FlushKeys], 0),
+    },
+    Known {
+        name: "restart hides a flush",
+        description: "A datastore that saves and restarts before its node has counted a flush keeps no sign of that flush.",
+        kinds: &[Kind::Value, Kind::Differing, Kind::Other],
+        applies: |evidence| evidence.has_hidden_flush(),
+        example: (&[Feature::Flushes], &[Fault::FlushKeys, Fault::Kill, Fault::DatastoreRollback], 0),
+    },
+];
 
 pub fn find(kind: Kind, evidence: &Evidence<'_>) -> Option<&'static Known> {
     KNOWN.iter().find(|known| known.kinds.contains(&kind) && (known.applies)(evidence))
 }
 
 impl Evidence<'_> {
+    /// Returns true if a datastore has restarted from a file after a flush.
+    fn has_hidden_flush(&self) -> bool {
+        let restarts =
+            |one: &Injected| matches!(one.fault, Fault::DatastoreRollback | Fault::PowerFailure | Fault::Restore(_));
+        let (all, is_flush) = (&self.run.injected, |one: &&Injected| one.fault == Fault::FlushKeys);
+        all.iter()
+            .filter(is_flush)
+            .any(|flush| all.iter().any(|one| one.node == flush.node && one.at >= flush.at && restarts(one)))
+    }
+
     /// Returns true if a request was in progress in the datacenter of a flush before that had to be noticed.
     fn follows_closely(&self, request: &Request, flush: &Injected) -> bool {
         request.datacenter == self.run.world.nodes[flush.node].place.datacenter

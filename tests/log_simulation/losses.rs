@@ -137,19 +137,6 @@ impl Losses {
         losses.filter(|loss| loss.lost.data || !loss.lost.keeps_decisions).any(|loss| loss.at >= since)
     }
 
-    /// Returns true if a host of the last episode has gone back to older data, and has lost its log at a later time. It lacks
-    /// entries that the others may have dropped, and its writes in between are in no log.
-    pub fn has_lost_log_after_data(&self) -> bool {
-        let losses = || self.episodes.last().into_iter().flat_map(|episode| &episode.losses);
-        let follows = |first: &Loss| losses().any(|one| one.rack == first.rack && one.at > first.at && one.lost.log);
-        // The files and the datastore may have gone back in two steps.
-        let has_lost_both = |last: &Loss| {
-            let earlier = || losses().filter(|one| one.rack == last.rack && one.at <= last.at);
-            earlier().any(|one| one.lost.data) && earlier().any(|one| one.lost.log)
-        };
-        losses().any(|first| has_lost_both(first) && follows(first))
-    }
-
     /// Returns the number of racks that have lost state in the last episode.
     pub fn racks_of_episode(&self) -> usize {
         self.episodes.last().map_or(0, Episode::racks)
@@ -181,6 +168,16 @@ impl Losses {
     pub fn excuses(&self, request: &Request) -> bool {
         let is_later = |episode: &&Episode| episode.losses.iter().any(|loss| loss.at >= request.began);
         self.episodes.iter().filter(is_later).any(|episode| self.is_lost_in(episode, request))
+    }
+
+    /// Returns true for a write at `dc_one` whose only host may have lost its disk, or its power before the sync.
+    pub fn includes_holder_of(&self, request: &Request) -> bool {
+        let takes = |episode: &Episode, loss: &Loss| {
+            let is_near = loss.datacenter == request.datacenter && loss.at >= request.began;
+            is_near && loss.lost.log && request.ended() >= episode.settled
+        };
+        let is_taken = |episode: &Episode| episode.losses.iter().any(|loss| takes(episode, loss));
+        request.level == Level::One && (self.episodes.iter().any(is_taken) || self.excuses(request))
     }
 
     /// Returns true if a datastore has lost its data while no other one had the request, and the logs had overflowed.

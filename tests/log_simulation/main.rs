@@ -3,7 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `world`, `network`, `ring`, `worker`, `datastore` | the nodes, their links and their tokens |
-//! | `features`, `schedule`, `faults` | what a seed plays |
+//! | `features`, `schedule`, `faults` | what a seed plays; `schedule/fault_model.rs` says what it may lose |
 //! | `workload`, `clients` | the requests |
 //! | `model`, `losses`, `reports`, `progress`, `verdict` | the right values, and the errors that have a cause |
 //! | `memcached`, `cache` | the datastore, the clients and the checks of `--memcached` |
@@ -146,7 +146,9 @@ use faults::Fault::{
 };
 use features::{Feature, Features};
 use known::{KNOWN, Known};
-use schedule::{FIRST_WITH_CHANGES, Focus, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED, WITH_SYNCS};
+use schedule::{
+    FIRST_WITH_CHANGES, Focus, INSIDE_MODEL, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED, WITH_SYNCS,
+};
 use verdict::{Counts, Kind, Verdict};
 
 /// A rule with a part of the message that its absence must cause, the faults that show it soonest, and the seed at
@@ -219,6 +221,9 @@ struct Args {
     /// Play the seeds that have only fixed keys, and in which one host at a time loses state
     #[arg(long)]
     narrow: bool,
+    /// Play the seeds that leave the fault model, or have other settings than a store's defaults
+    #[arg(long)]
+    outside: bool,
     /// Play the seeds whose faults have their own generator, and so stay the same when the log sends other messages
     #[arg(long)]
     stable_faults: bool,
@@ -338,13 +343,15 @@ impl Args {
     }
 
     fn seeds(&self, is_wide: bool) -> std::ops::Range<u64> {
+        let has_syncs = !self.without_syncs && !self.planted && !self.memcached;
         let bits = [
             (self.changes, FIRST_WITH_CHANGES),
             (self.databases, WITH_DATABASES),
             (is_wide && !self.memcached && self.from & WITH_MEMCACHED == 0, WIDE),
             (self.memcached, WITH_MEMCACHED),
             (self.stable_faults, STABLE_FAULTS),
-            (!self.without_syncs && !self.planted && !self.memcached, WITH_SYNCS),
+            (has_syncs, WITH_SYNCS),
+            (has_syncs && is_wide && !self.outside && self.from < WIDE, INSIDE_MODEL),
         ];
         // `--from` also takes the whole number that a failure has printed.
         let first = bits.into_iter().filter(|(is_set, _)| *is_set).fold(self.from, |seed, (_, bit)| seed | bit);
@@ -380,8 +387,11 @@ fn play_seeds(args: &Args) -> (u64, u64) {
         return (args.seeds, failures);
     }
     KNOWN.iter().zip(&known).for_each(|(row, seeds)| println!("known fault in {seeds} seeds: {}", row.name));
-    let is_thorough =
-        args.seeds >= SEEDS_FOR_KNOWN && !args.narrow && args.features.is_none() && args.faults.is_empty();
+    let is_thorough = args.seeds >= SEEDS_FOR_KNOWN
+        && args.outside
+        && !args.narrow
+        && args.features.is_none()
+        && args.faults.is_empty();
     let unseen: Vec<&Known> =
         KNOWN.iter().zip(known).filter(|(_, seeds)| is_thorough && *seeds == 0).map(|(row, _)| row).collect();
     let gone = count_failures(0..unseen.len() as u64, |row| still_fails(unseen[row as usize]));
@@ -391,7 +401,7 @@ fn play_seeds(args: &Args) -> (u64, u64) {
 fn still_fails(row: &Known) -> bool {
     let (features, faults, first) = row.example;
     let focus = Focus { faults, features: Some(Features::of(features)) };
-    let found = (first..first + EXAMPLE_SEEDS).find(|seed| play(WIDE | seed, focus, None).shows(row));
+    let found = (first..first + EXAMPLE_SEEDS).find(|seed| play(WIDE | WITH_SYNCS | seed, focus, None).shows(row));
     match found {
         Some(seed) => println!("known fault in its example {seed}: {}. {}", row.name, row.description),
         None => println!("KNOWN FAULT IS GONE, so delete its row: {}", row.name),

@@ -51,12 +51,6 @@ impl World {
         self.nodes.iter().flat_map(|node| node.links.values()).any(|end| end.unsent() > 10_000)
     }
 
-    /// Returns true if messages wait for the bandwidth on every link of a node.
-    pub fn is_congested(&self, at: usize) -> bool {
-        let links = &self.nodes[at].links;
-        !links.is_empty() && links.values().all(|end| end.unsent() > 0)
-    }
-
     /// Closes the links of a process that has ended.
     pub fn close_links(&mut self, at: usize, is_noticed: bool) {
         let peers: Vec<usize> = self.nodes[at].links.keys().copied().filter(|_| is_noticed).collect();

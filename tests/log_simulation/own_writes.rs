@@ -54,7 +54,8 @@ fn behind_dead_owner(owner: usize) -> (World, String) {
     assert_eq!(replies(&mut world, WRITER), "+OK\r\n");
     world.kill(owner, true);
     world.cuts.clear();
-    world.run(1000);
+    // A change of the leader would begin a call's wait anew.
+    world.run(4000);
     (world, key)
 }
 

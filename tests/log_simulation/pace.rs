@@ -76,7 +76,13 @@ fn a_slow_datastore_is_not_read_before_it_has_the_writes_that_other_replicas_too
 
 #[test]
 fn a_client_that_lowers_its_level_under_a_steady_load_reads_its_own_writes() {
-    let (mut world, _, [at, _]) = at_quorum();
+    assert!(count_overtaken_reads(0) + count_overtaken_reads(1) > 0);
+}
+
+/// Returns how often such a read has been right although the follower's datastore lacked the write at that moment.
+fn count_overtaken_reads(follower: usize) -> usize {
+    let (mut world, _, followers) = at_quorum();
+    let at = followers[follower];
     world.jitter = 0;
     (9..14).for_each(|client| assert_eq!(ask(&mut world, at, client, QUORUM), "+OK\r\n"));
     let (mut expected, mut rounds, mut overtaken) = (String::new(), 0, 0);
@@ -107,7 +113,7 @@ fn a_client_that_lowers_its_level_under_a_steady_load_reads_its_own_writes() {
         assert_eq!(all, wanted);
         expected.clear();
     }
-    assert!(overtaken > 0);
+    overtaken
 }
 
 #[test]

@@ -100,8 +100,6 @@ pub struct Timeline {
     struck: u64,
     faulty_at: u64,
     has_settled: bool,
-    /// The nodes that have reached no other log since the cluster has last settled.
-    alone: u64,
     /// Since when the datastores of these nodes hang with a script.
     scripts_since: BTreeMap<usize, u64>,
 }
@@ -135,11 +133,6 @@ impl Period {
     fn cut_within(&self, group: u64) -> u64 {
         let links = self.cuts.iter().map(|(one, other)| 1 << one | 1 << other);
         links.filter(|link| link & group & self.health.members == *link).fold(0, |all, link| all | link)
-    }
-
-    /// Returns the nodes whose entries may reach no other log.
-    fn alone(&self) -> u64 {
-        self.alone_within(u64::MAX)
     }
 
     /// Returns the nodes that reach no other working node of this group.
@@ -177,7 +170,6 @@ impl Timeline {
             struck: 0,
             faulty_at: 0,
             has_settled: false,
-            alone: 0,
             scripts_since: BTreeMap::new(),
         }
     }
@@ -200,7 +192,7 @@ impl Timeline {
     /// All nodes claim to be ready, so their earlier faults explain nothing any more. Several nodes that have lost their votes get
     /// them back only in an election, and their status does not show that.
     pub fn on_settled(&mut self) {
-        (self.changes, self.has_moved, self.has_settled, self.alone) = (0, false, true, 0);
+        (self.changes, self.has_moved, self.has_settled) = (0, false, true);
         if self.rebuilding.is_power_of_two() || self.faulty_at == 0 {
             self.rebuilding = 0;
         }
@@ -219,15 +211,6 @@ impl Timeline {
 
     pub fn is_any_rebuilding(&self) -> bool {
         self.rebuilding != 0
-    }
-
-    /// A process has ended with a backlog on every link. Its last entries have reached no other log, as if it were cut off.
-    pub fn on_backlog_dropped(&mut self, node: usize) {
-        self.alone |= 1 << node;
-    }
-
-    pub fn has_been_alone(&self, node: usize) -> bool {
-        self.alone & 1 << node != 0
     }
 
     /// Records the present faults. The caller does that after every step and every fault.
@@ -283,7 +266,6 @@ impl Timeline {
         // The two ends of a dead link may reach each other through any datacenter.
         let struck_far = |datacenter: &&u64| has_new_cut || (killed | struck) & !**datacenter != 0;
         period.struck |= self.datacenters.iter().filter(struck_far).map(|one| period.cut_within(*one)).sum::<u64>();
-        self.alone |= period.alone();
         self.periods.push(period);
     }
 

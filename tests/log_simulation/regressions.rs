@@ -6,7 +6,7 @@ use dynomite_log::rules::Rule;
 use dynomite_tests::resp::words;
 
 use crate::faults::Fault::{
-    self, DatastoreEmptied, DiskFull, DiskLost, Isolate, JoinEverywhere, Kill, LostConnection, Start,
+    self, CutDatacenter, DatastoreEmptied, DiskLost, FlushMarker, Isolate, JoinEverywhere, Kill, Start,
 };
 use crate::features::{Feature, Features};
 use crate::histories::{QUORUM, cluster, values};
@@ -18,12 +18,12 @@ use crate::world::World;
 const STABLE: u64 = WIDE | STABLE_FAULTS;
 
 const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
-    (WIDE, &[], &[Branch::GapWhileWhole]),
+    (WIDE + 10, &[], &[Branch::GapWhileWhole, Branch::SilentSource]),
     (STABLE + 1_610_000_240, &[], &[Branch::ReplyBeforeGoodbye]),
-    (STABLE + 720_003_805, &[], &[Branch::EqualDirtyValue]),
-    (WIDE + 21, &[], &[Branch::EvictedBeforeImage, Branch::BatchWithoutCommand]),
+    (WIDE + 6, &[], &[Branch::EvictedBeforeImage, Branch::BatchWithoutCommand]),
     (WIDE + 9021, &[], &[Branch::InheritedDeadline]),
-    (WIDE + 10, &[], &[Branch::ExtensionAfterReply]),
+    (WIDE + 75, &[], &[Branch::ExtensionAfterReply]),
+    (WIDE + 126, &[], &[Branch::ImageMeetsUnknown]),
     (STABLE + 720_000_931, &[], &[]),
     (STABLE + 1_010_007_499, &[], &[]),
     (STABLE + 720_006_003, &[], &[]),
@@ -32,7 +32,7 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     // A rebuild becomes due while a slow datastore has not answered the image of a key that its clock then expires.
     (STABLE + 2_210_001_256, &[], &[]),
     // A leader restarts with an uncommitted decision in its files and its keys, and the marker is flushed.
-    (STABLE + 2_210_002_586, &[], &[Branch::OwnProposalWithoutMarker]),
+    (STABLE + 7, &[Kill, FlushMarker], &[Branch::OwnProposalWithoutMarker]),
     // A restarted node passes a quorum write on before it has heard the leader.
     (STABLE + 2_210_009_611, &[], &[]),
     (STABLE + 2_410_001_919, &[], &[]),
@@ -59,7 +59,6 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 1_910_003_859, &[], &[]),
     // An evicting datastore is flushed before its first keys are counted.
     (STABLE + 720_006_039, &[], &[]),
-    // A witness begins its own rebuild while it is asked for a sample.
     (STABLE + 720_006_495, &[], &[]),
     // A node's disk fails while only that node has the writes of a client.
     (STABLE + 720_006_287, &[], &[]),
@@ -77,7 +76,6 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     (STABLE + 940_001_219, &[], &[]),
     // A counter begins its next life at a leader whose clock is ahead, beside concurrent writes of other keys.
     (STABLE + 830_006_771, &[], &[]),
-    // The counts of a replica are low soon after its rebuild, and its witness has a slow datastore.
     (STABLE + 940_001_191, &[], &[]),
     // A key is created by a clock that is ahead, and a slower one gives it a deadline before the stamp of that creation.
     (STABLE + 510_000_655, &[], &[]),
@@ -198,12 +196,12 @@ const SEEDS: &[(u64, &[Fault], &[Branch])] = &[
     // Both nodes lose their logs, and the first one's datastore has the same entries and a void write.
     (STABLE + 3_410_003_954, &[], &[]),
     // A returning replica skips decisions, and takes a value from which its own reduced write was left out.
-    (STABLE + 3_510_001_349, &[], &[Branch::StaleAfterCopy]),
+    (STABLE + 3_510_001_349, &[], &[]),
     // Both sides of a long outage have written a key, and the side with the last write has evicted it.
     (STABLE + 3_710_001_518, &[], &[]),
     (STABLE + 1_610_000_003, &[], &[]),
-    (STABLE + 1_610_000_006, &[], &[Branch::SilentSource]),
-    (STABLE + 27, &[DatastoreEmptied, LostConnection, LostConnection, DiskFull], &[Branch::RetractedReply]),
+    (STABLE + 1_610_000_006, &[], &[]),
+    (WIDE + 76, &[], &[Branch::RetractedReply]),
 ];
 
 #[track_caller]
@@ -233,14 +231,16 @@ fn seeds_with_rare_races_pass() {
 #[test]
 fn seeds_with_rare_races_of_full_logs_pass() {
     let losses = [Feature::Overflow, Feature::ShortDeadlines, Feature::SeveralLosses];
-    let cases: [(u64, &[Feature], Branch); 4] = [
-        (STABLE + 7, &losses, Branch::ImageMeetsUnknown),
-        (STABLE + 30, &losses, Branch::RebuildingForerunner),
-        (STABLE + 61, &losses, Branch::LateEffectAfterSkip),
-        (STABLE_FAULTS + WITH_MEMCACHED + 33, &[Feature::Overflow, Feature::Flushes], Branch::VoidInImage),
+    let (outages, cuts) =
+        ([Feature::Overflow, Feature::SeveralLosses], [CutDatacenter, CutDatacenter, DatastoreEmptied]);
+    let cases: [(u64, &[Feature], &[Fault], Branch); 4] = [
+        (STABLE + 7, &losses, &[], Branch::StaleAfterCopy),
+        (STABLE + 30, &outages, &cuts, Branch::RebuildingForerunner),
+        (STABLE + 22, &outages, &cuts, Branch::LateEffectAfterSkip),
+        (STABLE_FAULTS + WITH_MEMCACHED + 33, &[Feature::Overflow, Feature::Flushes], &[], Branch::VoidInImage),
     ];
-    for (seed, features, branch) in cases {
-        let focus = Focus { faults: &[], features: Some(Features::of(features)) };
+    for (seed, features, faults, branch) in cases {
+        let focus = Focus { faults, features: Some(Features::of(features)) };
         assert_eq!(crate::play(seed, focus, None).result(), Ok(()), "seed {seed}");
         assert_reached(&[branch]);
     }

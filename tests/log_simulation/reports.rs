@@ -4,9 +4,8 @@
 //! |---|---|---|
 //! | a key has lost a conflict | its overruled writes, and those whose only copy is lost | the logs are large, or the key has only one write |
 //! | no datastore has some entries | the writes that all racks have lost | no write is missing, and none can have vanished unseen |
-//! | a rebuild has cost a datastore's last entry | the same | the same, and some datastore has that entry |
+//! | a rebuild has discarded entries that only a datastore had | the same | the same, and no log is lost |
 
-use dynomite_log::Marker;
 use dynomite_log::coverage::COVERAGE;
 
 use crate::faults::Fault;
@@ -43,32 +42,27 @@ impl Reports {
     }
 }
 
-/// Returns the number of entries that rebuilds have given up, and that no datastore has now. The final values need not show such
-/// a loss, because the write may have had no effect, or a later or concurrent write may hide it.
-fn count_vanished(world: &World) -> u64 {
-    let any_marker =
-        |is_meant: &dyn Fn(&Marker) -> bool| world.members().iter().any(|at| world.has_marker(*at, is_meant));
-    let has_vanished = |old: &Marker| {
-        // An open decision before the last entry may be void, which is no loss.
-        let is_decision = old.author.is_some_and(|author| author.has_decided_last);
-        let had = if is_decision { old.reached() } else { old.applied.clone() };
-        // Without any marker nothing shows that the entry is gone.
-        any_marker(&|_| true) && !any_marker(&|marker| marker.reached().includes(&had))
-    };
-    let given_up = COVERAGE.with_borrow(|coverage| coverage.given_up.clone());
-    given_up.iter().filter_map(|bytes| Marker::decode(bytes)).filter(has_vanished).count() as u64
+/// Returns true if a rebuild has discarded entries that only its datastore had. The final values need not show such a loss,
+/// because a write may have had no effect, or a later or concurrent write may hide it.
+fn has_discarded(run: &Run) -> bool {
+    let has_lost_log = run.injected.iter().any(|one| one.fault.loss().is_some_and(|lost| lost.log));
+    COVERAGE.with_borrow(|coverage| coverage.has_discarded_entries)
+        && (has_lost_log || run.features.has(Feature::NoVolume))
 }
 
 /// Describes a report of a loss that has not happened. `lacks_writes`: the final value of some key needs an excuse.
 pub fn find_false(run: &Run, lacks_writes: bool) -> Option<String> {
     let Run { reports, losses, .. } = run;
+    if run.is_inside_model {
+        return (reports.entries > 0 && !has_discarded(run)).then(|| "a loss inside the fault model".to_owned());
+    }
     let has_overflow = run.features.has(Feature::Overflow);
     // A write that no client has seen acknowledged, or that was overwritten later, leaves no trace of its loss.
     let has_had = |fault| run.injected.iter().any(|one| one.fault == fault);
     let may_be_unseen = losses.has_struck_all_racks()
         || has_overflow && has_had(Fault::Kill)
         || (has_overflow || has_had(Fault::ClockJump)) && losses.has_any_since(0);
-    if reports.has_lost_entries && !lacks_writes && !may_be_unseen && reports.entries > count_vanished(&run.world) {
+    if reports.has_lost_entries && !lacks_writes && !may_be_unseen && !has_discarded(run) {
         return Some("lost entries, although no write is missing".to_owned());
     }
     let keys = &run.workload.as_ref()?.keys;

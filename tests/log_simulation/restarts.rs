@@ -5,7 +5,7 @@ use dynomite_tests::resp::words;
 
 use crate::datastore::OWN_DATABASE;
 use crate::histories::{QUORUM, cluster, isolate, status, stop, values};
-use crate::shards::ask;
+use crate::shards::{ask, keys};
 use crate::world::World;
 
 #[derive(Clone, Copy, Debug)]
@@ -113,6 +113,8 @@ fn the_only_replica_of_a_datacenter_seals_no_decision_that_the_others_lack() {
         world.cuts.clear();
         world.start(0);
         world.run(5000);
-        assert_eq!((values(&mut world, "n").concat(), status(&world, 1).counts.rebuilds), ("11".to_owned(), rebuilds));
+        assert_eq!((world.resolve(0), keys(&mut world).len()), (is_cut_off, 1));
+        let rebuilt = status(&world, 1).counts.rebuilds - rebuilds;
+        assert_eq!((values(&mut world, "n").concat(), rebuilt), ("11".to_owned(), is_cut_off.into()));
     }
 }

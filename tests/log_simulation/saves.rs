@@ -4,7 +4,7 @@ use dynomite_log::rules::Rule;
 
 use crate::datastore::Datastore;
 use crate::faults::YEAR;
-use crate::histories::{QUORUM, cluster, isolate, overflow, status, values, with_and_without};
+use crate::histories::{QUORUM, cluster, isolate, resolve_losses, status, values, with_and_without};
 use crate::shards::{HALF, ask, keys, start};
 use crate::world::World;
 
@@ -44,7 +44,9 @@ fn restart(world: &mut World, saves: Vec<Datastore>, loses_power: bool) {
         world.nodes[at].datastore = saved;
     }
     (0..world.nodes.len()).for_each(|at| world.start(at));
+    let orders = resolve_losses(world);
     keys(world);
+    assert!(orders == 0 || has_loss(world).contains(&true), "only a loss needs an operator");
 }
 
 fn has_loss(world: &World) -> Vec<bool> {
@@ -140,7 +142,7 @@ fn one_acceptance_reaches_the_replicas_of_all_shards() {
     crate::shards::fill(&mut world);
     world.run(4000);
     world.members().into_iter().for_each(|at| world.empty_datastore(at));
-    assert_eq!((keys(&mut world).len(), has_loss(&world)), (0, vec![true; 6]));
+    assert_eq!((resolve_losses(&mut world), keys(&mut world).len(), has_loss(&world)), (2, 0, vec![true; 6]));
     accept(&mut world, 0);
     assert_eq!(has_loss(&world), [false; 6]);
 }
@@ -180,19 +182,6 @@ fn a_rebuild_starts_again_if_a_power_failure_leaves_files_from_before_it() {
     world.start(2);
     assert_eq!(keys(&mut world), ["old"]);
     assert_eq!(values(&mut world, "old"), ["1"; 3]);
-}
-
-#[test]
-fn the_last_write_that_a_rebuild_after_an_overflow_drops_is_reported() {
-    let mut world = cluster(&[3], true);
-    isolate(&mut world, 2);
-    assert_eq!(ask(&mut world, 2, 2, "SET own 1"), "+OK\r\n");
-    world.kill(2, true);
-    overflow(&mut world, 0);
-    world.cuts.clear();
-    world.start(2);
-    assert_eq!((keys(&mut world), has_loss(&world)), (vec!["filler".to_owned()], vec![true; 3]));
-    assert_eq!(status(&world, 0).loss.entries, 1);
 }
 
 #[test]

@@ -3,8 +3,11 @@
 //! No replica is being rebuilt at the start of an episode. In a narrow seed only one host loses state in it. A wide seed has the same
 //! kind of schedule, with the clients of `workload` and with random features.
 
+mod fault_model;
 mod setup;
 mod steps;
+
+use std::collections::BTreeSet;
 
 use dynomite_log::{Marker, Writer};
 use dynomite_tests::resp::words;
@@ -34,6 +37,8 @@ pub const WITH_MEMCACHED: u64 = 1 << 42;
 pub const STABLE_FAULTS: u64 = 1 << 43;
 /// In seeds with this bit the replicas can sync. In the others the log keeps its oldest version, as during an upgrade.
 pub const WITH_SYNCS: u64 = 1 << 44;
+/// Wide seeds with this bit stay inside the fault model.
+pub const INSIDE_MODEL: u64 = 1 << 45;
 
 /// After the faults all replicas must be ready within this time, and after the last write equal within that one.
 const RECOVERY: u64 = 10_000;
@@ -70,8 +75,11 @@ pub struct Run {
     pub losses: Losses,
     pub reports: Reports,
     pub injected: Vec<Injected>,
-    /// The nodes whose writes the operator has given up, and when.
-    given_up: Vec<(usize, u64)>,
+    pub is_inside_model: bool,
+    /// The datacenters and the racks in which such a seed has taken disks in this episode.
+    racks_without_disk: BTreeSet<(u32, usize)>,
+    /// The operator has had to choose a datastore.
+    has_resolved: bool,
     evicting_rack: Option<usize>,
     /// Most faults wait for a write in progress.
     aims_at_calls: bool,
@@ -92,13 +100,6 @@ impl World {
 
     pub fn clocks(&self) -> impl Iterator<Item = u64> {
         (0..self.nodes.len()).map(|at| self.clock(at))
-    }
-
-    /// Returns true if a marker in this datastore names an open decision or a wrong key.
-    pub fn may_have_wrong_keys(&self, at: usize) -> bool {
-        self.has_marker(at, |one| {
-            one.reached() != one.applied || one.author.is_some_and(|author| author.has_wrong_keys)
-        })
     }
 
     /// Returns true if this datastore has a marker that meets the condition.
@@ -147,9 +148,10 @@ impl Run {
         if self.features.has(Feature::Overflow) {
             self.run_until(COMPARISON, |run| !run.world.has_old_backlog())?;
         }
-        if !self.await_recovery(|_| true)? {
+        if !self.await_recovery(Run::has_replaced_disks)? {
             return Err(self.stuck("the replicas do not become ready"));
         }
+        self.racks_without_disk.clear();
         self.timeline.on_settled();
         let began = self.world.now;
         self.run(600)?;
@@ -166,45 +168,34 @@ impl Run {
             if self.run_until(OPERATOR_PERIOD, |run| run.world.is_settled(false) && is_done(run))? {
                 return Ok(true);
             }
-            // A cache must recover without an operator.
-            if self.cache.is_none() {
-                self.give_up_diverged()?;
+            // A cache must recover without an operator, too.
+            if self.cache.is_none() && !self.is_inside_model {
+                self.act_as_operator()?;
             }
         }
         Ok(false)
     }
 
-    /// The operator rebuilds a node whose writes cannot be merged with those of the others. That loses what only this node has.
-    /// The manual asks for the same if a node has lost both its log and its marker, so that its keys count as foreign.
-    fn give_up_diverged(&mut self) -> Result<(), Abort> {
+    /// Does what `admin check` asks for. The operator lets the furthest datastore of an incomplete shard go on, and rebuilds a node
+    /// that has diverged, or whose keys count as foreign after the loss of both its log and its marker.
+    fn act_as_operator(&mut self) -> Result<(), Abort> {
         for at in self.world.members() {
             let Some(status) = self.world.nodes[at].writer.as_ref().map(Writer::status) else { continue };
             let has_had = |fault| self.injected.iter().any(|one| one.fault == fault);
             let is_foreign =
                 status.has_foreign_keys && has_had(Fault::FlushMarker) && self.losses.racks_of_episode() > 0;
-            if status.diverged_from.is_empty() && !is_foreign {
+            let is_incomplete = status.awaits_resolve;
+            if !is_incomplete && !is_foreign && status.diverged_from.is_empty() {
                 continue;
             }
-            // Each side needs writes that no log has any more.
-            let has_gap = self.features.has(Feature::Overflow) || self.losses.has_lost_log_after_data();
-            // Only the lost log could tell a void decision from the writes that a node has taken while it was alone.
-            let is_mixed = self.timeline.has_been_alone(at) && self.world.may_have_wrong_keys(at);
-            // A save from before the operator's rebuild has the writes of the earlier divergence.
-            let is_rolled_back = |(node, since): &(usize, u64)| {
-                let follows = |one: &Injected| one.node == at && one.at > *since;
-                *node == at && self.injected.iter().any(|one| one.fault == Fault::DatastoreRollback && follows(one))
-            };
-            let has_old_writes = self.given_up.iter().any(is_rolled_back);
-            let causes = self.losses.racks_of_episode() + usize::from(has_gap || is_mixed || has_old_writes);
-            if causes < 2 && !has_had(Fault::RemoveRunning) && !has_had(Fault::FlushMarker) {
-                return Err(self.stuck(&format!("node {at} has diverged, although its log has all that it lacks")));
+            let has_cause = self.losses.has_any_since(0)
+                || self.features.has(Feature::Overflow)
+                || [Fault::FlushMarker, Fault::PowerFailure, Fault::ClockJump].into_iter().any(has_had);
+            if !has_cause {
+                return Err(self.stuck(&format!("node {at} needs an operator, although no host has lost anything")));
             }
-            if self.world.rebuild(at) {
-                tracing::info!("{} ms: the operator rebuilds node {at}", self.world.now);
-                self.losses.record(at, Lost { log: true, data: true, keeps_decisions: false }, &self.world);
-                self.timeline.on_loss(at);
-                self.given_up.push((at, self.world.now));
-            }
+            tracing::info!("{} ms: the operator decides for node {at}", self.world.now);
+            self.has_resolved |= if is_incomplete { self.world.resolve(at) } else { self.world.rebuild(at) };
         }
         Ok(())
     }
@@ -229,7 +220,10 @@ impl Run {
             let (fault, at) = (kinds[world.random.usize(..kinds.len())], world.random.usize(..world.nodes.len()));
             let members = world.members();
             let at = world.leader().filter(|_| world.random.bool()).unwrap_or(members[at % members.len()]);
-            let at = if fault.loses_state() { lossy[self.random.usize(..lossy.len())] } else { at };
+            let is_anywhere = self.is_inside_model && !self.features.has(Feature::FixedKeys);
+            let is_chosen = fault.loses_state() && (!is_anywhere || matches!(fault, Fault::Restore(_)));
+            let at = if is_chosen { lossy[self.random.usize(..lossy.len())] } else { at };
+            let fault = if self.is_inside_model { self.fault_inside_model(fault, at) } else { fault };
             if self.aims_at_calls && self.random.u8(..3) > 0 {
                 self.await_call(at)?;
             }
@@ -282,7 +276,8 @@ impl Run {
         };
         if let Some(lost) = loss {
             let node = &world.nodes[at];
-            let keeps_decisions = fault == Fault::PowerFailure && !node.loses_files && node.files.are_durable();
+            let loses_tail = matches!(fault, Fault::PowerFailure | Fault::SyncFails);
+            let keeps_decisions = loses_tail && !node.loses_files && node.files.are_durable();
             // A disk with a checkpoint makes the datastore again.
             let is_restart = matches!(fault, Fault::PowerFailure | Fault::DatastoreEmptied | Fault::DatastoreRollback);
             let data = lost.data && !(is_restart && !node.loses_files && node.has_checkpoint());
@@ -307,11 +302,7 @@ impl Run {
             self.timeline.on_ring_change(matches!(fault, Fault::Move | Fault::Leave | Fault::Remove));
         }
         self.injected.push(Injected { at: world.now, node: at, fault });
-        let was_congested = world.is_congested(at);
         inject(fault, at, world);
-        if was_congested && world.nodes[at].links.is_empty() {
-            self.timeline.on_backlog_dropped(at);
-        }
         if fault == Fault::FlushMarker && self.cache.is_none() {
             for at in world.members().into_iter().filter(|at| !world.has_marker(*at, |_| true)) {
                 self.losses.record_lost_marker(world.nodes[at].place.rack);
@@ -355,7 +346,7 @@ impl Run {
             .map(|at| (*at, &self.world.nodes[*at].place))
             .map(|(at, place)| (place.datacenter, place.rack, at))
             .collect::<Vec<_>>();
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = BTreeSet::new();
         racks.retain(|(_, rack, _)| seen.insert(*rack));
         for datacenter in 0..=racks.iter().map(|(datacenter, ..)| *datacenter).max().unwrap_or(0) {
             let own = || racks.iter().filter(|(one, ..)| *one == datacenter);

@@ -1,4 +1,4 @@
-//! Datastores that keep their marker and lose most of their keys, and counts that differ without such a loss.
+//! Datastores that keep their marker and lose keys, and counts that differ without a flush.
 
 mod flushes;
 
@@ -62,26 +62,6 @@ fn the_only_rack_of_a_datacenter_serves_during_its_catch_up_if_it_has_started_be
         assert_eq!(replies(&mut world, 1), "+OK\r\n");
     }
     assert!(counts(&mut world)[1] < 200, "the catch-up lasts");
-}
-
-#[test]
-fn a_datastore_that_has_started_with_a_wrong_clock_is_not_ready_without_its_locks() {
-    let case = || {
-        let mut world = cluster(&[3], false);
-        write(&mut world, "kept", 1500, "");
-        write(&mut world, "lock", 20, " EX 3600");
-        world.run(1500);
-        let at = world.leader().unwrap();
-        world.restart_datastore(at);
-        let millis = world.wall_millis(at);
-        [millis + 7_200_000, millis].into_iter().for_each(|millis| world.nodes[at].datastore.set_clock(millis));
-        let is_ready = (0..20_000).any(|_| {
-            world.step();
-            status(&world, at).obstacle.is_none()
-        });
-        (is_ready, counts(&mut world)[at])
-    };
-    assert_eq!(with_and_without(Rule::Audit, case), [(true, 1520), (true, 1500)]);
 }
 
 #[test]
@@ -164,53 +144,6 @@ fn a_leader_that_has_evicted_everything_resets_no_counter_and_frees_no_lock() {
         let case = || times.iter().map(|at| replies_after_eviction(policies, *at)).collect::<Vec<_>>();
         let [right, wrong] = with_and_without(Rule::Evicted, case);
         assert!(right.iter().all(|one| one == ":101\r\n:0\r\n") && wrong != right, "{policies:?}: {right:?} {wrong:?}");
-    }
-}
-
-#[test]
-fn only_evictions_since_the_counts_have_agreed_explain_missing_keys() {
-    type Event = fn(&mut World);
-    let events: [(Event, usize, u64); 4] = [
-        (|world| world.flush_datastore(1, Some(0)), 100, 1),
-        (|world| world.delete_directly(1, Some(0)), 100, 1),
-        (|world| _ = world.evict_where(1, |database, key| database == 0 && key != b"k0"), 1, 0),
-        // The keys that were evicted long ago are now most of the rest.
-        (|world| _ = ask(world, 0, 0, &(1..70).fold("DEL".to_owned(), |line, key| format!("{line} k{key}"))), 1, 0),
-    ];
-    for (number, (event, keys, rebuilds)) in events.into_iter().enumerate() {
-        let mut world = cluster(&[3], false);
-        world.nodes.iter_mut().for_each(|node| node.policy = Policy::AllKeys);
-        write(&mut world, "k", 70, "");
-        write(&mut world, "evicted", 30, "");
-        world.run(1500);
-        world.evict_where(1, |database, key| database == 0 && key.starts_with(b"evicted"));
-        world.run(4000);
-        event(&mut world);
-        world.run(5000);
-        assert_eq!((counts(&mut world)[1], shortfalls(&world)), (keys, vec![0, rebuilds, 0]), "event {number}");
-    }
-}
-
-#[test]
-fn a_small_datastore_that_evicts_is_not_rebuilt_after_its_restart() {
-    // Only the datastore with room for the missing keys has lost them.
-    for (used_memory, restarts_node, rebuilds) in [(900 << 20, false, 0), (900 << 20, true, 0), (1 << 20, true, 1)] {
-        let mut world = cluster(&[3], false);
-        world.nodes[1].policy = Policy::AllKeys;
-        write(&mut world, "k", 30, "");
-        write(&mut world, "evicted", 60, "");
-        world.run(1500);
-        world.evict_where(1, |database, key| database == 0 && key.starts_with(b"evicted"));
-        world.run(4000);
-        world.restart_datastore(1);
-        world.nodes[1].datastore.evicted = 0;
-        world.nodes[1].datastore.used_memory = used_memory;
-        if restarts_node {
-            world.kill(1, true);
-            world.start(1);
-        }
-        world.run(5000);
-        assert_eq!(shortfalls(&world), [0, rebuilds, 0], "{used_memory} bytes");
     }
 }
 

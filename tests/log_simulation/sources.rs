@@ -6,7 +6,7 @@ use dynomite_ring::PeerId;
 use dynomite_tests::resp::{request, words};
 
 use crate::datastore::{OWN_DATABASE, Policy};
-use crate::histories::{QUORUM, cluster, isolate, status, stop, values, with_and_without};
+use crate::histories::{QUORUM, cluster, isolate, resolve_losses, status, stop, values, with_and_without};
 use crate::host::Restored;
 use crate::outages;
 use crate::shards::{HALF, ask, keys};
@@ -58,47 +58,6 @@ fn a_datastore_with_decisions_that_the_leader_has_only_proposed_does_not_become_
     assert_eq!(status(&world, leader).counts.rebuilds, rebuilds);
 }
 
-#[test]
-fn own_writes_beside_a_void_decision_are_set_aside_after_the_loss_of_their_log() {
-    let mut world = cluster(&[3], false);
-    let leader = world.leader().unwrap();
-    isolate(&mut world, leader);
-    world.send(leader, 0, &[words(QUORUM), words("SET void 1")].concat());
-    world.run(50);
-    ["SET own 1", "SET own 2"].iter().for_each(|line| assert_eq!(ask(&mut world, leader, 1, line), "+OK\r\n"));
-    return_without_log(&mut world, leader);
-    world.run(3000);
-    assert!(has_diverged(&world) && world.may_have_wrong_keys(leader));
-    assert!(!world.may_have_wrong_keys((leader + 1) % 3));
-    assert_eq!(values(&mut world, "own")[leader], "2");
-}
-
-/// The leader is cut off with an open decision. The other two lose their logs, and with them the last writes of one of them.
-/// Returns true if the cluster recovers.
-fn recovers_without_two_logs() -> bool {
-    let mut world = cluster(&[3], true);
-    let leader = world.leader().unwrap();
-    let (author, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    isolate(&mut world, leader);
-    world.send(leader, 0, &[words(QUORUM), words("SET open 1")].concat());
-    for (number, line) in ["INCR n", "INCR n", "INCR n", "INCR n"].into_iter().enumerate() {
-        if number == 2 {
-            world.kill(other, true);
-        }
-        world.send(author, 1, &words(line));
-        world.run(30);
-    }
-    return_without_log(&mut world, author);
-    world.start(other);
-    world.run(5000);
-    world.is_settled(true) && values(&mut world, "n") == ["4"; 3]
-}
-
-#[test]
-fn a_vote_does_not_wait_for_a_merge_that_needs_a_leader() {
-    assert_eq!(with_and_without(Rule::Merging, recovers_without_two_logs), [true, false]);
-}
-
 /// A plain cluster changes to the log, and the only replica of one key is killed before a comparison has spread that key.
 fn keys_after_change(policy: Policy) -> Vec<String> {
     let mut world = cluster(&[3], true);
@@ -141,25 +100,6 @@ fn the_only_replica_reports_no_loss_after_a_flush_of_its_marker() {
 }
 
 #[test]
-fn a_rebuild_that_has_copied_nothing_leaves_its_datastore_the_best_one_across_a_restart() {
-    let mut world = cluster(&[1, 1], false);
-    assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":1\r\n");
-    world.run(500);
-    world.nodes[1].is_datastore_up = false;
-    world.disconnect(1);
-    assert_eq!(ask(&mut world, 0, 0, "INCR n"), ":2\r\n");
-    (0..2).for_each(|at| world.flush_markers_twice(at));
-    world.run(2000);
-    assert!(status(&world, 0).is_rebuilding);
-    (0..2).for_each(|at| world.kill(at, true));
-    world.nodes[1].is_datastore_up = true;
-    (0..2).for_each(|at| world.start(at));
-    world.run(8000);
-    assert_eq!(values(&mut world, "n"), ["2"; 2]);
-    assert_eq!(outages::lost(&world), 0);
-}
-
-#[test]
 fn a_rebuild_from_a_former_leader_gets_the_key_that_a_void_decision_has_deleted_there() {
     for deletion in ["DEL k", "FLUSHDB"] {
         let mut world = cluster(&[3], false);
@@ -185,30 +125,6 @@ fn a_rebuild_from_a_former_leader_gets_the_key_that_a_void_decision_has_deleted_
 }
 
 #[test]
-fn a_datastore_without_a_marker_that_has_refused_writes_before_a_restart_gives_way_or_reports_them() {
-    for (is_other_emptied, value) in [(false, "2"), (true, "1")] {
-        let mut world = cluster(&[1, 1], false);
-        assert_eq!(ask(&mut world, 1, 1, "INCR n"), ":1\r\n");
-        world.run(5000);
-        world.nodes[0].datastore.is_refusing = true;
-        assert_eq!(ask(&mut world, 1, 1, "INCR n"), ":2\r\n");
-        world.run(500);
-        for at in 0..2 {
-            world.kill(at, true);
-            world.flush_markers_twice(at);
-        }
-        if is_other_emptied {
-            world.empty_datastore(1);
-        }
-        world.nodes[0].datastore.is_refusing = false;
-        (0..2).for_each(|at| world.start(at));
-        world.run(8000);
-        assert_eq!(values(&mut world, "n"), [value; 2]);
-        assert_eq!(outages::lost(&world), u64::from(is_other_emptied));
-    }
-}
-
-#[test]
 fn a_datastore_with_more_entries_and_a_gap_does_not_become_the_source() {
     let case = || {
         let mut world = cluster(&[1, 1], false);
@@ -220,69 +136,17 @@ fn a_datastore_with_more_entries_and_a_gap_does_not_become_the_source() {
             ask(&mut world, 1, 1, "INCR n");
         }
         for at in 0..2 {
-            world.flush_markers_twice(at);
-            world.send(at, at, &words("SET last 1"));
+            world.flush_datastore(at, Some(7));
         }
         world.run(1000);
         world.cuts.clear();
-        world.run(8000);
+        resolve_losses(&mut world);
+        world.run(4000);
         assert_eq!(values(&mut world, "n"), ["20"; 2]);
         values(&mut world, "dropped") == ["1"; 2] && outages::lost(&world) == 0
     };
     for rule in [Rule::GapRank, Rule::SourceStamps] {
         assert_eq!(with_and_without(rule, case), [true, false], "{rule:?}");
-    }
-}
-
-#[test]
-fn the_remnant_of_an_expired_or_evicted_key_is_no_unlogged_write() {
-    for (policy, first) in [(Policy::NoEviction, "SET n 10 PX 4000"), (Policy::AllKeys, "SET n 10")] {
-        let [right, wrong] = with_and_without(Rule::Remnant, || {
-            let mut world = cluster(&[3], false);
-            let at = (world.leader().unwrap() + 1) % 3;
-            let other = (at + 1) % 3;
-            world.nodes[at].policy = policy;
-            assert_eq!(ask(&mut world, other, 0, first), "+OK\r\n");
-            isolate(&mut world, at);
-            assert_eq!(ask(&mut world, other, 0, "EXPIRE n 1000;INCR n"), ":1\r\n:11\r\n");
-            for _ in 0..3 {
-                ask(&mut world, at, 1, "INCR own");
-            }
-            world.evict_key(at, b"n");
-            world.run(2000);
-            return_without_log(&mut world, at);
-            assert_eq!(keys(&mut world), ["n", "own"]);
-            values(&mut world, "n")
-        });
-        assert_eq!([right, wrong], [["11"; 3], ["1"; 3]], "{policy:?}");
-    }
-}
-
-#[test]
-fn a_new_log_begins_at_the_replica_that_has_all_that_its_datastore_lacks() {
-    // The replica with the long log is heard at once, or a moment after the other one.
-    for delay in [0, 300] {
-        let case = || {
-            let mut world = cluster(&[3], true);
-            assert_eq!(ask(&mut world, 0, 0, "SET old 1"), "+OK\r\n");
-            world.run(5000);
-            isolate(&mut world, 2);
-            for _ in 0..3 {
-                ask(&mut world, 2, 2, "INCR own");
-            }
-            world.kill(2, false);
-            assert_eq!(ask(&mut world, 0, 0, "SET missed 1"), "+OK\r\n");
-            // The next log of this node begins at its sealed marker.
-            crate::histories::stop(&mut world, 0);
-            world.start(0);
-            world.run(2500);
-            world.cuts.clear();
-            world.nodes[1].paused_until = world.now + delay;
-            world.start(2);
-            world.run(5000);
-            !has_diverged(&world) && values(&mut world, "own") == ["3"; 3]
-        };
-        assert_eq!(with_and_without(Rule::LowFloor, case), [true, false], "{delay} ms");
     }
 }
 
@@ -405,7 +269,7 @@ fn the_pop_of_an_element_whose_push_is_lost_is_no_double_pop() {
         world.restore(at, snapshot, Restored::Datastore);
         world.start(at);
     }
-    assert_eq!(keys(&mut world), ["old"]);
+    assert_eq!((resolve_losses(&mut world), keys(&mut world)), (1, vec!["old".to_owned()]));
     assert!(outages::lost(&world) > 0);
     assert_eq!([0, 1, 2].map(|at| status(&world, at).counts.double_pops.count), [0; 3]);
 }

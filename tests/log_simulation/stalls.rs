@@ -26,7 +26,7 @@ fn a_write_that_a_datastore_has_refused_is_no_repetition() {
         let mut world = cluster(&[2], false);
         assert_eq!(ask(&mut world, 0, 0, "SET n 1"), "+OK\r\n");
         // The source of the following rebuild takes no repeated write for some minutes.
-        (0..2).for_each(|at| world.flush_markers_twice(at));
+        (0..2).for_each(|at| world.flush_datastore(at, Some(7)));
         assert_eq!(keys(&mut world), ["n"]);
         world.nodes[at].datastore.is_refusing = true;
         assert_eq!(ask(&mut world, at, 1, "INCR n"), ":2\r\n", "node {at}");

@@ -331,6 +331,7 @@ fn the_limit_of_the_disk_applies_to_the_writes_since_the_last_save() {
         world.run(dies_after);
         assert!(status(&world, 0).bytes < 2 * world.bytes_max);
         world.restart_all(|_| {});
+        crate::histories::resolve_losses(&mut world);
         keys(&mut world);
         let is_complete = disk_factor == LARGE_DISK;
         assert_eq!([read(&mut world, "GET n") == "33", lost(&world) == 0], [is_complete; 2], "{dies_after} ms");

@@ -126,6 +126,10 @@ impl Verdict {
         self.findings.push(Finding { kind, text, known: None });
     }
 
+    pub fn keep_only_disagreements(&mut self) {
+        self.findings.retain(|one| !matches!(one.kind, Kind::Value | Kind::Progress | Kind::FalseReport));
+    }
+
     /// Describes the first finding of each known fault.
     pub fn known(&self) -> impl Iterator<Item = String> {
         KNOWN.iter().filter_map(|row| {
@@ -272,27 +276,32 @@ impl KeyCase<'_> {
             // A log that has kept the name of the key reports that key, and any other log reports a number of entries.
             request.is_excused |=
                 losses.has_lost_only_copy(request) && (reports.has_lost_entries || reports.names(self.key));
+            if self.run.is_inside_model {
+                request.is_excused = losses.includes_holder_of(request);
+            }
             request.may_lose_stamp = losses.includes_logs_of(request);
             request.calm_since = ended.and_then(|at| timeline.calm_since(at)).filter(|_| !features.has_delays());
             request.may_fail_over = timeline.may_fail_over(request.node, request.began, request.ended());
         }
-        if reports.names(self.key) {
+        if reports.names(self.key) && !self.run.is_inside_model {
             excuse_overruled(&mut history, timeline);
         }
         // A key that has expired before its extension has arrived may have had only one copy left.
         let (first, mut rules) = (self.key.history[0].began, self.key.rules);
-        let mut may_vanish = may_be_extended_late(&history) && losses.has_any_since(first);
+        let mut may_vanish = may_be_extended_late(&history) && losses.has_any_since(first) && !self.run.is_inside_model;
         // The only replica of a datacenter serves without the others, also if its host is a snapshot, or if a power failure has
         // taken its unsynced writes. Its later writes are merged with the forgotten ones.
         let forgets = |one: &Injected| {
             let rack = self.run.world.nodes[one.node].place.rack;
             let is_unsynced = |request: &Request| {
-                !request.is_read() && (request.began..request.ended().saturating_add(UNSYNCED)).contains(&one.at)
+                let is_relaxed = request.level == Level::One || !self.run.is_inside_model;
+                let is_recent = (request.began..request.ended().saturating_add(UNSYNCED)).contains(&one.at);
+                !request.is_read() && is_relaxed && is_recent
             };
             losses.is_only_rack(rack)
                 && match one.fault {
                     Fault::Restore(Restored::Host) => one.at >= first,
-                    Fault::PowerFailure => history.iter().any(is_unsynced),
+                    Fault::PowerFailure | Fault::SyncFails => history.iter().any(is_unsynced),
                     _ => false,
                 }
         };
@@ -357,6 +366,7 @@ impl KeyCase<'_> {
         verdict.counts.writes += writes().count();
         verdict.counts.writes_excused += writes().filter(|request| request.is_excused).count();
         let kind = match self.is_allowed() {
+            _ if !self.is_equal() && !self.may_differ && self.run.promises_only_agreement() => Kind::Differing,
             false => Kind::Value,
             true if !self.is_equal() && !self.may_differ => Kind::Differing,
             true => return,

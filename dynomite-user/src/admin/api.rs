@@ -208,7 +208,7 @@ documents! {
         clock_difference_seconds: u64, clock_wrong: bool,
         /// The replicas whose writes cannot be merged with this node's.
         diverged_from: String,
-        /// How often the datastore has had under half of the keys of the other replicas since the node's start.
+        /// How often another client has flushed the datastore since the node's start.
         shortfalls: u64,
         /// How much of their memory the names of the keys take that an absent replica lacks.
         reduced_percent: u64,

@@ -260,6 +260,10 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
             found.problem(address, &log.state, "make room in state_directory, or repair its disk");
         } else if log.state_code == LogCode::ReadOnly {
             found.problem(address, &log.state, "read that datastore's log, and remove the cause of this error");
+        } else if log.state_code == LogCode::Incomplete {
+            let finding = "no replica of a shard has all writes, so that shard serves nothing; this node's datastore has the most";
+            let action = "start a datastore from a newer RDB file, or run `dynomite admin resolve` here to go on without those writes";
+            found.problem(address, finding, action);
         } else if !log.diverged_from.is_empty() {
             let side = match log.state_code == LogCode::Diverged {
                 true => "this node serves no client, so it also lacks every write since then",
@@ -278,12 +282,9 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
             found.problem(address, finding, action);
         }
         if log.shortfalls > 0 {
-            let finding = "its datastore has lost most of its keys since the node's start, and has got them back";
-            found.warning(
-                address,
-                finding,
-                "unless it has restarted, look for a client that flushes it, and check its clock",
-            );
+            let finding =
+                "another client has flushed its datastore since the node's start, so the node has made it again";
+            found.warning(address, finding, "find that client; to empty a cluster, send FLUSHALL to a node");
         }
         if log.keys_stale > 0 && !member.is_busy() {
             let finding = format!("its datastore still lacks the writes of a long outage to {} keys", log.keys_stale);

@@ -16,6 +16,8 @@ codes! {
     /// The state of a node's log.
     enum LogCode {
         Ready, ReadOnly, DiskFailed, Diverged,
+        /// No replica of a shard has all writes, and this node waits for `admin resolve`.
+        Incomplete,
         /// The datastore catches up. It is not read directly, but the log executes requests there.
         Behind,
         /// The datastore serves no reads for another reason.

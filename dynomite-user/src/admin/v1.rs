@@ -389,11 +389,11 @@ pub fn rebuild(admin: &Admin, _: &HttpRequest) -> Handled {
 
 pub fn resolve(admin: &Admin, _: &HttpRequest) -> Handled {
     if !admin.heal.as_ref().map_or(Ok(false), |heal| heal.resolve()).map_err(AccessDenial::Impossible)? {
-        let why = "this node reaches no replica that has diverged from it, so there is nothing to resolve; if \
+        let why = "this node waits for no decision, and reaches no replica that has diverged from it, so there is nothing to resolve; if \
                    `admin check` names such replicas during an upgrade, run `admin rebuild` at the side that must give way";
         return Err(AccessDenial::Impossible(why.to_owned()));
     }
-    tracing::warn!("an operator has decided that this node's keys replace those of the replicas that have diverged");
+    tracing::warn!("an operator has decided that this node's keys replace those of the other replicas");
     done(json!({ "resolved": true }))
 }
 

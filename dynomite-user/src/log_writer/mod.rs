@@ -425,7 +425,9 @@ impl Thread {
     fn read_files(&mut self, output: &mut Output) {
         output.files.clear();
         for order in output.checkpoint.drain(..) {
-            self.checkpointer.iter().zip([order]).for_each(|(checkpointer, order)| _ = checkpointer.orders.send(order));
+            if let Some(checkpointer) = &self.checkpointer {
+                let _ = checkpointer.orders.send(order);
+            }
         }
         let (older_files, pieces) = (output.older_files.drain(..), output.pieces.drain(..));
         let Some(files) = &self.files else { return };

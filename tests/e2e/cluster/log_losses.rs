@@ -45,7 +45,7 @@ fn a_flushed_datastore_gets_its_keys_back_and_check_warns() {
     until("the keys are back", || sizes(&cluster) == [1000; 3] && all(&cluster, "shortfalls") == [0, 0, 1].map(Some));
     until("check warns", || {
         let (code, report, _) = admin(cluster.members[0].place.host, "check");
-        code == Some(0) && report.contains("has lost most of its keys")
+        code == Some(0) && report.contains("another client has flushed its datastore")
     });
 }
 

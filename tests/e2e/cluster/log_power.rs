@@ -94,7 +94,7 @@ fn lost_in_cuts(durability: &str, cuts: usize, has_absent: impl Fn(usize) -> boo
             cluster.members.iter_mut().for_each(|member| member.node.kill());
             counters.into_iter().map(|counter| counter.join().unwrap()).max().unwrap()
         });
-        cluster.members.iter_mut().for_each(|member| member.datastore.as_mut().unwrap().restart());
+        cluster.members.iter_mut().for_each(|member| member.datastore.as_mut().unwrap().restart_empty());
         disk.cut_power();
         // Every third time the power fails again, while the datastores are reloaded.
         if cut % 3 == 2 {

@@ -116,6 +116,8 @@ fn a_void_write_without_another_copy_is_deleted() {
 fn outdated_items_do_not_become_the_source_of_emptied_replicas() {
     let outcomes = with_and_without(Rule::CacheDoubt, || {
         let mut world = cluster(&[3], DcQuorum);
+        // The datastore with the most items becomes the source.
+        (0..5).for_each(|key| assert_eq!(ask(&mut world, 0, &format!("set more{key} 0 0 1;1;")), "STORED;"));
         world.kill(2, true);
         world.memcached(2).evict(POSITIONS);
         world.run(2000);

@@ -2,7 +2,7 @@
 
 use dynomite_log::Version;
 
-use super::{FIRST_WITH_CHANGES, Run, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED, WITH_SYNCS};
+use super::{FIRST_WITH_CHANGES, INSIDE_MODEL, Run, STABLE_FAULTS, WIDE, WITH_DATABASES, WITH_MEMCACHED, WITH_SYNCS};
 use crate::cache;
 use crate::clients::Clients;
 use crate::datastore::Policy;
@@ -62,15 +62,20 @@ pub fn play(seed: u64, focus: Focus<'_>) -> Verdict {
         false if is_cache => focus.features.unwrap_or(cache::random_features(&mut wide_random)),
         false => Features::of(&[Feature::FixedKeys]),
     };
+    let is_inside_model = is_wide && seed & INSIDE_MODEL != 0;
+    let features = if is_inside_model { features.inside_model() } else { features };
     let racks = SHAPES[random.usize(..SHAPES.len())];
     let mut kinds: Vec<Fault> = (0..random.usize(2..7)).map(|_| FAULTS[random.usize(..FAULTS.len())]).collect();
-    let has_changes =
-        seed & !(WITH_DATABASES | WIDE | WITH_MEMCACHED | STABLE_FAULTS | WITH_SYNCS) >= FIRST_WITH_CHANGES;
+    let has_changes = seed & !(WITH_DATABASES | WIDE | WITH_MEMCACHED | STABLE_FAULTS | WITH_SYNCS | INSIDE_MODEL)
+        >= FIRST_WITH_CHANGES;
     if has_changes {
         kinds.extend((0..random.usize(2..8)).map(|_| CHANGES[random.usize(..CHANGES.len())]));
     }
     kinds.extend(FEATURE_FAULTS.iter().filter(|(feature, _)| features.has(*feature)).flat_map(|(_, faults)| *faults));
     kinds.extend(is_cache.then(|| cache::FAULTS[random.usize(..cache::FAULTS.len())]));
+    if is_inside_model && features.has(Feature::Blackouts) {
+        kinds.push(Fault::SyncFails);
+    }
     if !focus.faults.is_empty() {
         kinds = focus.faults.to_vec();
     }
@@ -87,7 +92,9 @@ pub fn play(seed: u64, focus: Focus<'_>) -> Verdict {
         losses: Losses::new(racks),
         reports: Reports::default(),
         injected: Vec::new(),
-        given_up: Vec::new(),
+        is_inside_model,
+        racks_without_disk: Default::default(),
+        has_resolved: false,
         evicting_rack: None,
         aims_at_calls: is_cache && seed % 4 < 2,
         fault_random: (seed & STABLE_FAULTS != 0).then(|| wide_random.fork()),
@@ -101,6 +108,9 @@ pub fn play(seed: u64, focus: Focus<'_>) -> Verdict {
         Ok(()) => verdict::judge(&mut run),
         Err((kind, text)) => Verdict::of_abort(kind, text, &run),
     };
+    if run.promises_only_agreement() {
+        verdict.keep_only_disagreements();
+    }
     verdict.setting = format!("racks {racks:?}, features {features:?}");
     verdict
 }

@@ -5,13 +5,12 @@ use super::*;
 #[test]
 fn a_flushed_datastore_gets_its_keys_back() {
     let cases = [(&[3][..], &[0][..]), (&[3], &[2]), (&[3], &[0, 1]), (&[2], &[1]), (&[1, 1, 1], &[1])];
-    let ways = [World::flush_datastore, World::delete_directly];
-    for ((racks, flushed), empty) in cases.into_iter().flat_map(|case| ways.map(|way| (case, way))) {
-        let [right, wrong] = with_and_without(Rule::Audit, || {
+    for (racks, flushed) in cases {
+        let [right, wrong] = with_and_without(Rule::OutsideFlush, || {
             let mut world = cluster(racks, false);
             write(&mut world, "k", 40, "");
             world.run(1500);
-            flushed.iter().for_each(|at| empty(&mut world, *at, Some(0)));
+            flushed.iter().for_each(|at| world.flush_datastore(*at, Some(0)));
             world.run(4000);
             counts(&mut world)
         });
@@ -61,16 +60,6 @@ fn each_shard_of_a_flushed_datastore_gets_its_keys_back() {
     world.run(1500);
     world.flush_datastore(0, Some(0));
     assert_eq!((keys(&mut world).len(), shortfalls(&world)), (200, vec![4, 0, 0, 0, 0, 0]));
-}
-
-#[test]
-fn the_rebuild_deletes_no_key_that_only_the_flushed_datastore_has() {
-    let mut world = cluster(&[3], false);
-    write(&mut world, "k", 40, "");
-    world.flush_datastore(1, Some(0));
-    write_directly(&mut world, 1, "own", 3);
-    world.run(4000);
-    assert_eq!(counts(&mut world), [40, 43, 40]);
 }
 
 #[test]
@@ -178,42 +167,39 @@ fn a_flush_that_an_absent_replica_has_not_had_frees_no_lock_and_is_undone() {
         (is_granted, counts(&mut world))
     };
     for restart in [None, Some((0, false)), Some((3000, false)), Some((3000, true))] {
-        let [right, wrong] = with_and_without(Rule::AbsentWitness, || case(restart));
+        let [right, wrong] = with_and_without(Rule::OutsideFlush, || case(restart));
         assert_eq!((right, wrong.0), ((false, vec![41; 3]), true), "{restart:?}");
     }
 }
 
 #[test]
-fn a_flush_of_the_keys_at_one_replica_and_of_the_marker_at_the_other_stops_nothing() {
-    let mut world = cluster(&[2], false);
-    write(&mut world, "old", 40, "");
-    world.run(1500);
-    world.flush_datastore(0, Some(0));
-    world.flush_markers_twice(1);
-    world.run(5000);
-    assert_eq!(ask(&mut world, 1, 1, &format!("{QUORUM};INCR n")), "+OK\r\n:1\r\n");
-    assert!(keys(&mut world).contains(&"n".to_owned()));
-}
-
-#[test]
-fn a_flush_of_all_replicas_counts_as_intended() {
+fn a_flush_of_all_replicas_without_checkpoints_waits_for_an_operator_and_is_reported() {
     let mut world = cluster(&[3], false);
     write(&mut world, "old", 40, "");
-    world.run(1500);
+    world.run(5000);
     (0..3).for_each(|at| world.flush_datastore(at, Some(0)));
-    world.run(3000);
+    assert_eq!(crate::histories::resolve_losses(&mut world), 1);
+    world.run(1000);
     assert_eq!(ask(&mut world, 1, 1, &format!("{QUORUM};INCR n")), "+OK\r\n:1\r\n");
-    assert_eq!((counts(&mut world), shortfalls(&world)), (vec![1; 3], vec![0; 3]));
+    assert_eq!((counts(&mut world), shortfalls(&world), crate::outages::lost(&world)), (vec![1; 3], vec![1; 3], 1));
 }
 
 #[test]
-fn a_leader_stays_when_its_clients_or_deadlines_empty_a_database_or_another_one_is_flushed() {
+fn a_flush_of_another_programs_database_at_all_replicas_needs_no_operator() {
+    let mut world = cluster(&[3], false);
+    write(&mut world, "old", 40, "");
+    world.run(5000);
+    (0..3).for_each(|at| world.flush_datastore(at, Some(7)));
+    assert_eq!((keys(&mut world).len(), crate::outages::lost(&world)), (40, 0));
+}
+
+#[test]
+fn a_leader_stays_when_its_clients_or_deadlines_empty_a_database() {
     type Event = fn(&mut World, usize);
-    let events: [Event; 4] = [
+    let events: [Event; 3] = [
         |world, at| _ = ask(world, at, 0, "FLUSHALL"),
         |world, at| _ = ask(world, at, 0, &(0..40).fold("DEL".to_owned(), |line, key| format!("{line} k{key}"))),
         |world, _| world.run(710),
-        |world, at| world.flush_datastore(at, Some(7)),
     ];
     for (number, event) in events.into_iter().enumerate() {
         let mut world = cluster(&[3], false);
@@ -283,8 +269,7 @@ fn a_flushed_datastore_is_no_source_for_one_that_has_only_lost_its_log() {
 fn a_datastore_that_is_flushed_during_its_rebuild_is_not_ready_without_its_keys() {
     let [right, wrong] = with_and_without(Rule::FlushedRebuild, || {
         let mut world = cluster(&[1, 1], false);
-        // The keys are too few for the counts to show their loss.
-        write(&mut world, "k", 3, "");
+        write(&mut world, "k", 20, "");
         world.empty_datastore(1);
         while counts(&mut world)[1] == 0 {
             assert!(world.now < 20_000);
@@ -292,10 +277,11 @@ fn a_datastore_that_is_flushed_during_its_rebuild_is_not_ready_without_its_keys(
         }
         assert!(status(&world, 1).is_rebuilding);
         world.flush_datastore(1, Some(0));
-        world.send(1, 1, &[words(QUORUM), words("EXISTS k0 k1 k2")].concat());
-        world.run(6000);
-        replies(&mut world, 1)
+        while status(&world, 1).obstacle.is_some() {
+            assert!(world.now < 30_000);
+            world.step();
+        }
+        counts(&mut world)[1]
     });
-    assert_eq!(right, "+OK\r\n:3\r\n");
-    assert!(wrong.starts_with("+OK\r\n:") && wrong != right, "{wrong}");
+    assert!(right == 20 && wrong < 20, "{right} {wrong}");
 }

@@ -12,6 +12,7 @@ pub mod loss;
 pub mod marker;
 pub mod members;
 pub mod position;
+pub mod recovery;
 pub mod settings;
 pub mod trouble;
 pub mod version;

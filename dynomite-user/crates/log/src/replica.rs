@@ -12,16 +12,16 @@
 //! | `redis`, `cache` | the calls for Redis, and those for memcached |
 //! | `streams`, `bridge` | receives and serves entries, or skips those that exist only as keys |
 //! | `retention` | saves and syncs the state, keeps a checkpoint, drops entries, and gets them back from the files |
-//! | `audit` | `Audit`: notices a Redis that has kept its marker and lost most of its keys |
+//! | `flushes` | `Flushes`: notices that another client has flushed the datastore |
 //! | `lifecycle` | the start, a reload, the search for a source, a rebuild, and the end |
 //! | `service` | says how well the replica can serve |
 
 mod apply;
-mod audit;
 mod batches;
 mod bridge;
 mod cache;
 mod execute;
+mod flushes;
 mod lifecycle;
 mod redis;
 mod retention;
@@ -53,7 +53,6 @@ use self::streams::backlog::Backlog;
 use crate::consensus::election::Election;
 use crate::context::Context;
 use crate::context::observation::UnconfirmedWrites;
-use crate::datastore::scan::START;
 use crate::merge::Window;
 use crate::model::entry::Voter;
 use crate::model::history::Span;
@@ -79,7 +78,7 @@ pub use redis::late_deletions::WRITTEN_LATER;
 pub struct Replica {
     state: ReplicaState,
     repair: Repair,
-    audit: audit::Audit,
+    flushes: flushes::Flushes,
     rivals: Rivals,
     retirement: Retirement,
 
@@ -182,9 +181,6 @@ impl Replica {
                 self.backlog.on_want_page(&self.state, &self.repair.queue, from, (id, bucket), &logged, cx);
             }
             Message::Page(page) => self.repair.on_page(&mut self.state, &mut self.feed, *page, cx),
-            Message::Scan { ref cursor, .. } if *cursor == START => self.audit.hold_scan(from, message, cx.now),
-            Message::WantSample { id, class, cursor } => self.audit.samples.serve(from, id, class, cursor, cx),
-            Message::Sample(sample) => self.audit.on_sample(sample, cx.now),
             Message::Want { .. } | Message::Scan { .. } => self.repair.server.add(from, message, cx),
             Message::Images { id, images, taken } => {
                 let is_long_transfer = self.repair.on_images(&self.state, from, id, images, taken, cx);
@@ -237,7 +233,7 @@ impl Replica {
         self.accept_arrivals(cx);
         self.continue_fetch(cx);
         self.review_candidate(cx);
-        self.advance_audit(cx);
+        self.discard_if_flushed(cx);
         self.review_reload(cx);
         let fitness = self.fitness(cx);
         if !cx.members.is_replica(cx.id) {
@@ -268,7 +264,6 @@ impl Replica {
     /// The way to this node is new, or its datastore is back, so an earlier question or its answer may be lost.
     pub fn repeat_questions(&mut self, to: NodeId) {
         self.repair.cancel_requests(to);
-        self.audit.forget_question(to);
         self.feed.cancel(to);
     }
 
@@ -282,6 +277,10 @@ impl Replica {
         self.state.election.review_succession(&self.state.log, cx);
         self.executor.marks.mark_position(&self.state.log, cx);
         self.truncate(cx);
+        // A reload has revived the expired keys, so only a concurrent write can have kept an extension from its key.
+        if self.reload == Reload::Done {
+            self.repair.losses.forget_extensions();
+        }
         if self.may_reload(cx) && self.repair.has_lost_extension(&self.state, cx) {
             self.ask_for_reload("keys have expired in every datastore before the log could extend them", cx);
         } else if self.reload_obstacle(cx).is_none() && !self.is_searching() {

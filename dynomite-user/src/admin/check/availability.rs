@@ -55,8 +55,9 @@ fn keys_unreachable(rack: &[MemberRow]) -> u64 {
 
 /// Returns true if requests may succeed and still miss writes: those are lost, or only a datastore that is not read has them.
 fn may_withhold_keys(report: &NodeReport) -> bool {
-    report.figures.log.as_ref().is_some_and(|log| log.lost_entries > 0 || !log.diverged_from.is_empty())
-        || report.figures.unmerged.iter().any(Option::is_some)
+    report.figures.log.as_ref().is_some_and(|log| {
+        log.lost_entries > 0 || !log.diverged_from.is_empty() || log.state_code == LogCode::Incomplete
+    }) || report.figures.unmerged.iter().any(Option::is_some)
         || report.server.not_ready_codes.contains(&NotReadyCode::CannotJoinLog)
 }
 

@@ -120,6 +120,10 @@ fn each_fault_has_one_line() {
         report.figures.log =
             Some(api::LogStatus { enabled: true, state, state_code: LogCode::DiskFailed, ..api::LogStatus::default() });
     });
+    finds("PROBLEM  b:1: no replica of a shard has all writes", |report| {
+        let (leader, state_code) = ("a:1".into(), LogCode::Incomplete);
+        report.figures.log = Some(api::LogStatus { enabled: true, leader, state_code, ..api::LogStatus::default() });
+    });
     finds("PROBLEM  b:1: its datastore refuses 2 keys", |report| {
         let leader = "a:1".into();
         report.figures.log = Some(api::LogStatus { enabled: true, leader, keys_refused: 2, ..Default::default() });

@@ -211,7 +211,7 @@ pub static ROUTES: &[HttpRoute] = &[
     change(
         "/v1/resolve",
         &[],
-        "keep this node's keys, and replace those of the replicas that have diverged from it; see check",
+        "keep this node's keys, and replace those of the other replicas, if check asks for that decision",
         v1::resolve,
     ),
     change(

@@ -13,9 +13,10 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use dynomite_log::checkpoint::{Answer, Order, RdbFile};
 use dynomite_mode::ModeEnvironment as _;
 use dynomite_protocol::Databases;
-use dynomite_protocol::resp::info_fields::{keyspace, value_of};
+use dynomite_protocol::resp::info_fields::value_of;
 use dynomite_protocol::resp::notifications::OWN_KEYS;
 use dynomite_replication::Conversation;
+use dynomite_replication::healing::required_commands::names_denial;
 
 use super::reloads::{self, Reload};
 use crate::daemon::cluster::Cluster;
@@ -63,10 +64,6 @@ pub fn start(cluster: Arc<Cluster>) -> Checkpointer {
 /// Returns true for an error that the datastore will not repeat when it is back or idle.
 fn is_passing(error: &io::Error) -> bool {
     error.kind() != io::ErrorKind::Other || ["LOADING", "BUSY"].iter().any(|word| error.to_string().contains(word))
-}
-
-fn is_denial(error: &dyn std::fmt::Display) -> bool {
-    ["NOPERM", "unknown command", "unknown subcommand"].iter().any(|words| format!("{error:#}").contains(words))
 }
 
 impl Worker {
@@ -157,7 +154,7 @@ impl Worker {
         };
         fetch().map_err(|error: anyhow::Error| {
             _ = fs::remove_file(&path);
-            if is_denial(&error) { Impossible(format!("{error:#}")).into() } else { error }
+            if names_denial(&format!("{error:#}")) { Impossible(format!("{error:#}")).into() } else { error }
         })
     }
 
@@ -187,7 +184,7 @@ impl Worker {
     fn prepare_reload(&self, datastore: &mut Conversation) -> anyhow::Result<TcpListener> {
         // These arguments are invalid, so a datastore that has the commands changes nothing.
         for words in [&["REPLICAOF", "-", "-"][..], &["CONFIG", "SET", "-", "-"], &["CONFIG", "GET", "-"]] {
-            if datastore.ask(words).is_err_and(|error| is_denial(&error)) {
+            if datastore.ask(words).is_err_and(|error| names_denial(&error.to_string())) {
                 bail!(Impossible(format!("the datastore denies {}", words.join(" ").trim_end_matches([' ', '-']))));
             }
         }
@@ -209,11 +206,8 @@ impl Worker {
     /// Returns a database with keys that a reload would take from their owner.
     fn foreign_database(&self, datastore: &mut Conversation) -> anyhow::Result<Option<u32>> {
         let settings = self.cluster.log_settings();
-        let (databases, own, own_keys) = (self.databases(), settings.own_database(), settings.own_key(""));
-        let info = datastore.ask(&["INFO", "keyspace"])?;
-        let is_foreign =
-            |(number, keys): &(u32, u64)| *keys > 0 && *number != own && databases.of_datastore(*number).is_none();
-        if let Some((number, _)) = keyspace(&info).find(is_foreign) {
+        let (own, own_keys) = (settings.own_database(), settings.own_key(""));
+        if let Some(number) = settings.foreign_database(&datastore.ask(&["INFO", "keyspace"])?) {
             return Ok(Some(number));
         }
         let is_own = |key: &Vec<u8>| {

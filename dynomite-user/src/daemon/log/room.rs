@@ -4,8 +4,9 @@ use std::fs;
 use std::io::Read as _;
 use std::time::Duration;
 
+use dynomite_log::Settings;
 use dynomite_protocol::Protocol;
-use dynomite_protocol::resp::info_fields::{evicts, keyspace, value_of};
+use dynomite_protocol::resp::info_fields::{evicts, value_of};
 
 use crate::config::Config;
 use crate::daemon::{conversation, state_file};
@@ -21,8 +22,9 @@ pub fn shortage(config: &Config) -> Option<String> {
     let mut datastore =
         has_redis.then(|| conversation::with_server(config, &config.datastore.address, TIMEOUT))?.ok()?;
     let info = datastore.ask(&["INFO", "memory", "keyspace"]).ok()?;
-    let is_foreign = |(number, _): (u32, u64)| number < 14 && config.served_databases().of_datastore(number).is_none();
-    if evicts(&info) && value_of(&info, "maxmemory_policy")?.starts_with("allkeys") || keyspace(&info).any(is_foreign) {
+    let is_cache = evicts(&info) && value_of(&info, "maxmemory_policy")?.starts_with("allkeys");
+    let settings = Settings { databases: config.served_databases(), ..Settings::default() };
+    if is_cache || settings.foreign_database(&info).is_some() {
         return None;
     }
     let directory = state_file::path(config, "log").parent()?.to_owned();

@@ -37,6 +37,7 @@ impl ShownLog {
 fn code_of(status: &Status) -> LogCode {
     match &status.obstacle {
         Some(one) if one.cause == Status::DISK_FAILED => LogCode::DiskFailed,
+        _ if status.awaits_resolve => LogCode::Incomplete,
         Some(one) if one.cause == Status::DIVERGED => LogCode::Diverged,
         Some(one) if one.is_only_behind => LogCode::Behind,
         Some(_) => LogCode::NotReady,
@@ -113,7 +114,7 @@ impl Sections for ShownLog {
         section.gauge(
             "diverged",
             "1 until an operator has said whose keys stay: see admin check",
-            (!diverged.is_empty()).into(),
+            (!diverged.is_empty() || status.awaits_resolve).into(),
         );
         section.gauge(
             "lost_entries",
@@ -251,7 +252,7 @@ impl Sections for ShownLog {
             ("rebuilds", "rebuilds of the datastore that have begun", counts.rebuilds),
             ("checkpoints", "checkpoints that the node has taken", counts.checkpoints),
             ("reloads", "times that the datastore has got the checkpoint", counts.reloads),
-            ("shortfalls", "times that the datastore had under half of the other replicas' keys", counts.shortfalls),
+            ("shortfalls", "times that another client has flushed the datastore", counts.shortfalls),
             (
                 "flushes_repeated",
                 "times that the datastore has started with flushed keys, which were deleted again",

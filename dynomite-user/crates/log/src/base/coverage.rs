@@ -7,8 +7,6 @@ pub enum Branch {
     EvictedBeforeImage,
     /// The source of a rebuild is flushed between two steps of its scan.
     ScanAfterFlush,
-    /// A rebuild that keeps unlogged writes meets a value that is dirty at its source, too.
-    EqualDirtyValue,
     /// An update precedes a change to a deadline that is earlier than the update's stamp.
     UpdateAheadOfDeadline,
     /// A late extension arrives after a replica has replied that it lacks the key.
@@ -66,8 +64,8 @@ pub struct Coverage {
     pub branches: std::collections::BTreeSet<Branch>,
     /// The keys that are reported as lost in a conflict. A log line names only the first ones.
     pub overruled: std::collections::BTreeSet<Vec<u8>>,
-    /// The markers of the datastores whose last entries are reported as lost in a rebuild.
-    pub given_up: Vec<Vec<u8>>,
+    /// A rebuild has discarded entries that only its datastore had.
+    pub has_discarded_entries: bool,
     /// A shard has gone on from an empty or partly filled datastore that may evict all keys, which is not reported as a loss.
     pub has_emptied_cache: bool,
 }

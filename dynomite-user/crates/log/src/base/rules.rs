@@ -51,6 +51,8 @@ pub enum Rule {
     Sync,
     /// A follower commits by itself only what the leader's disk has, too.
     LeaderSync,
+    /// An entry stays until the disks of all replicas have it.
+    SyncedFloor,
     /// After a power failure, a datastore that is ahead of the log waits until the log has caught up.
     LostTail,
     /// A datastore that has lost data gets the checkpoint.
@@ -61,12 +63,12 @@ pub enum Rule {
     CheckpointImage,
     /// A store keeps the files that another datacenter needs, beyond their limit.
     Datacenters,
+    /// A rack of a store keeps the files with the writes that it has taken while it was cut off.
+    MinorityFiles,
     /// A former owner keeps its keys until the new owners have checkpoints.
     SavedSuccessor,
     /// The entries behind a damaged record are reported if no replica has them.
     Unread,
-    /// A flush counts as intended only if it has reached the absent replicas, too.
-    AbsentWitness,
     /// A replica that has returned serves its clients until another one has their writes.
     Apart,
     /// A read waits until a majority has confirmed its leader.
@@ -97,8 +99,6 @@ pub enum Rule {
     Witnesses,
     /// A replica's keys are replaced only from a source whose history includes its own.
     History,
-    /// A replica gives its vote if the writes that no log has are those which their author is merging.
-    Merging,
     /// A process continues the stream of an earlier one only if no replica has a later entry of it.
     FreshStream,
     /// A leader has the entries of other datacenters for which a client has waited, as far as its voters have them.
@@ -107,9 +107,7 @@ pub enum Rule {
     After,
     /// An update never creates a key again whose deadline has passed.
     Life,
-    /// A replica that lacks most keys of the others is rebuilt.
-    Audit,
-    /// A flush by another client of the datastore makes a decision void, and starts a comparison.
+    /// A flush by another client of the datastore makes a decision void, and the datastore is made again.
     OutsideFlush,
     /// A flush that has taken only the marker of a connected datastore causes no rebuild.
     FlushedMarker,
@@ -145,13 +143,9 @@ pub enum Rule {
     GapRank,
     /// A flushed datastore is no source for an incomplete replica that still has the keys.
     FlushedSource,
-    /// A rebuild that keeps unlogged writes does not keep the last updates of a key that it has lost.
-    Remnant,
-    /// A new log begins at a floor that its datastore has reached, if any replica has such a log.
-    LowFloor,
     /// A value that ends with an earlier write does not replace one with a later reduced write.
     LaterReduced,
-    /// A datastore that is flushed during its rebuild does not serve before it is compared.
+    /// A datastore that is flushed during its rebuild does not serve without its keys.
     FlushedRebuild,
     /// A datastore that becomes the source keeps the stamps of its reduced writes.
     SourceStamps,

@@ -36,7 +36,7 @@ pub struct Counts {
     pub rebuilds: u64,
     pub checkpoints: u64,
     pub reloads: u64,
-    /// How often a datastore had under half of the keys of the other replicas.
+    /// How often another client has flushed the datastore.
     pub shortfalls: u64,
     /// How often a datastore has started with keys that the cluster had flushed.
     pub flushes_repeated: u64,
@@ -194,6 +194,8 @@ pub struct Status {
     pub has_only_first_database: bool,
     /// The replicas whose writes cannot be merged with this node's. An operator must say whose keys stay.
     pub diverged_from: Vec<NodeId>,
+    /// No replica of a shard has all writes, and this node's datastore waits for an operator's order to go on.
+    pub awaits_resolve: bool,
     /// The writes that no replica has any more, until an operator accepts that.
     pub loss: Loss,
     /// The entries that only this datastore has, and those that only those replicas have.
@@ -217,6 +219,8 @@ pub struct Status {
 impl Status {
     pub const DIVERGED: &str =
         "the datastore has writes that cannot be merged with those of the other replicas: see `dynomite admin check`";
+    pub(crate) const INCOMPLETE: &str = "no replica has all writes, and this node's datastore has the most: run `dynomite admin resolve` \
+                                  on this node to go on without the others";
     /// The words with which operators see `write_refusal`.
     pub const READ_ONLY: &str = "ready only for reads, because";
     /// The cause of the obstacle at a node whose disk is full or broken.
@@ -246,6 +250,7 @@ impl Status {
         self.is_relaxed |= shard.is_relaxed;
         self.has_slow_disk |= shard.has_slow_disk;
         self.has_wrong_clock |= shard.has_wrong_clock;
+        self.awaits_resolve |= shard.awaits_resolve;
         self.has_foreign_keys |= shard.has_foreign_keys;
         self.loss = self.loss.joined(shard.loss);
         self.unapplied += shard.unapplied;

@@ -26,8 +26,6 @@ pub struct Eviction {
     evicts_marker: bool,
     /// Otherwise the marker, which each batch uses, is among the last keys to go.
     is_random: bool,
-    /// The datastore has no room for twice its keys.
-    is_crowded: bool,
     /// The datastore does not deny INFO.
     may_ask: bool,
     asked_at: Moment,
@@ -59,10 +57,6 @@ impl Eviction {
         self.has_evicted
     }
 
-    pub fn is_crowded(&self) -> bool {
-        self.is_crowded
-    }
-
     pub fn is_random(&self) -> bool {
         self.is_random
     }
@@ -86,8 +80,6 @@ impl Eviction {
         self.has_evicted = self.evicts || self.has_evicted && Rule::Evicted.holds();
         let policy = value_of(&info, "maxmemory_policy").unwrap_or_default();
         self.evicts_marker = policy.starts_with("allkeys") && (self.evicts || !Rule::Evicted.holds());
-        let [used, limit] = ["used_memory", "maxmemory"].map(|field| value_of(&info, field)?.parse::<u64>().ok());
-        self.is_crowded = self.evicts && used.zip(limit).is_some_and(|(used, limit)| used > limit / 2);
         self.is_random = policy.ends_with("random");
     }
 }

@@ -28,7 +28,7 @@ pub struct Marker {
     pub last_stamp: Option<u64>,
 }
 
-/// The facts with which a datastore's last writes can be kept after the loss of their log.
+/// The process that has written a marker, and what it knew of the datastore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Author {
     /// `Settings::cluster`.
@@ -36,12 +36,11 @@ pub struct Author {
     pub node: NodeId,
     /// The stream of the node's own entries.
     pub stream: Origin,
-    /// The last batch that has made an entry, and whose keys the datastore names, was a decision.
-    pub has_decided_last: bool,
+    /// No reader uses the reserved bytes. They keep the other fields at their stored positions.
+    pub reserved: bool,
     /// Some keys are known to be wrong, and only the log says which.
     pub has_wrong_keys: bool,
-    /// A rebuild is under way that keeps writes which no log has. `Marker::applied` includes them.
-    pub is_merging: bool,
+    pub also_reserved: bool,
     /// The era of the stamps.
     pub era: u16,
     /// See `Clocks::ahead_until`.
@@ -58,7 +57,7 @@ pub struct FlushNote {
     pub count: Option<u64>,
     /// No reader uses these bytes. They keep the next field at its stored position.
     pub reserved: [u8; 2],
-    /// A flush has been noticed, and is not compared with the other replicas yet.
+    /// A flush has taken keys, and the datastore has not got them back.
     pub is_suspect: bool,
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dynomite_protocol::resp::encode;
+use dynomite_protocol::resp::info_fields::keyspace;
 use dynomite_protocol::resp::notifications::OWN_KEYS;
 use dynomite_protocol::{Database, Databases, Protocol};
 use dynomite_ring::{Partitioner, Token, TokenSet};
@@ -96,6 +97,12 @@ impl Settings {
     /// Returns the database of the writer's own keys. Clients see none of them, because it is not served.
     pub fn own_database(&self) -> u32 {
         if self.databases.first == 15 { 14 } else { 15 }
+    }
+
+    /// Returns a database that has keys by this reply to `INFO keyspace`, and that the node does not use.
+    pub fn foreign_database(&self, info: &str) -> Option<u32> {
+        let is_foreign = |number| number != self.own_database() && self.databases.of_datastore(number).is_none();
+        keyspace(info).find(|(number, keys)| *keys > 0 && is_foreign(*number)).map(|(number, _)| number)
     }
 
     /// Returns the key with the markers of all shards, and the key that exists from a change to the log until the replicas are

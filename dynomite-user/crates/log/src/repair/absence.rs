@@ -10,7 +10,7 @@ pub enum Absence {
     MaybeEvicted,
     /// The datastore's clock is or was ahead.
     MaybeExpiredEarly,
-    /// The datastore may have lost many keys, and is being compared with another one.
+    /// Another client has flushed the datastore.
     MaybeFlushed,
 }
 

@@ -10,7 +10,7 @@ use super::Repair;
 use super::absence::Absence;
 use super::key::{Cause, Causes, Facts, KeyRepair};
 use super::queue::Exit;
-use super::resolve::{Evidence, Extension, Local, Presence, Remote, Resolution, Skipped, Uniqueness, resolve};
+use super::resolve::{Evidence, Extension, Local, Presence, Remote, Resolution, Skipped, resolve};
 use crate::base::coverage::Branch;
 use crate::base::rules::{Rule, invariant};
 use crate::context::Context;
@@ -80,7 +80,7 @@ impl Repair {
             staleness: self.queue.stale().get(key),
             ends_with: self.queue.stale().ends_with(key),
             extension: None,
-            uniqueness: None,
+            may_precede_log: state.identity.has_own_keys() && state.phase.checks_own_keys(),
             is_cache: view.settings.has_memcached() && Rule::CacheDoubt.holds(),
         };
         if let Some(repair) = self.queue.get(key) {
@@ -90,11 +90,6 @@ impl Repair {
             local.extension = repair.extended_to.map(|deadline| Extension { deadline, is_running });
         } else if let Some(staleness) = local.staleness {
             local.causes = local.causes.with(Cause::of(staleness.trouble()));
-        }
-        if state.identity.may_have_newer(key) && !local.facts.contains(Facts::EXAMINED) {
-            local.uniqueness = Some(Uniqueness::Unlogged);
-        } else if state.identity.has_own_keys() && state.phase.checks_own_keys() {
-            local.uniqueness = Some(Uniqueness::BeforeLog);
         }
         let resolution = resolve(&local, evidence);
         tracing::trace!("key \"{}\": {resolution:?} for {evidence:?} and {local:?}", key.escape_ascii());
@@ -267,11 +262,8 @@ impl Repair {
     ) {
         let (Examination::Value(image) | Examination::Deadline(image)) = examination;
         let evidence = match examination {
-            Examination::Value(_) => read_dump(&image.key, replies).map(|own| {
-                let is_equal = own == (image.dump.as_deref(), image.deadline);
-                Branch::EqualDirtyValue.record_if(|| is_equal && image.trouble.is_some());
-                Evidence::Value { own: presence(own, absence), remote: remote(image, state), is_equal }
-            }),
+            Examination::Value(_) => read_dump(&image.key, replies)
+                .map(|own| Evidence::Value { own: presence(own, absence), remote: remote(image, state) }),
             Examination::Deadline(_) => integer(replies.take_one()).map(|here| Evidence::Deadline {
                 exists: here > ABSENT,
                 has_extension: i64::try_from(image.extended_to).map_or(here == -1, |deadline| here >= deadline),
@@ -282,13 +274,7 @@ impl Repair {
         }
         match evidence.map(|evidence| self.resolve(state, &image.key, evidence, cx)) {
             // The next copy replaces the value, also if the datastore has refused the read.
-            None | Some(Resolution::TakeRemote) => {
-                self.queue.learn(&image.key, Facts::EXAMINED, true);
-                // An absent replica may have the unlogged write that this one gives up, and no entry would undo it there.
-                if matches!(evidence, Some(Evidence::Value { is_equal: false, .. })) {
-                    self.queue.learn(&image.key, Facts::WRITTEN, true);
-                }
-            }
+            None | Some(Resolution::TakeRemote) => self.queue.learn(&image.key, Facts::EXAMINED, true),
             Some(resolution) => {
                 self.keep_local(&image.key, resolution, cx);
                 if let Examination::Deadline(_) = examination {

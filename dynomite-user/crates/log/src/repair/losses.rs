@@ -32,6 +32,41 @@ pub struct Losses {
     unread: Vector,
 }
 
+/// A number of entries that may be lost, with the reason.
+pub type Finding = (u64, &'static str);
+
+/// No replica is complete, and this datastore is the best one. It may lack entries that the logs have dropped.
+pub fn find_gap(state: &ReplicaState, view: &View) -> Option<Finding> {
+    let survey = state.phase.survey();
+    let mut dropped = state.log.floor().clone();
+    view.reachable().for_each(|(_, report)| dropped.join(&history::beyond(&report.floor, state.log.logged())));
+    let had = survey.marker.as_ref().map_or_else(|| survey.applied(), Marker::reached);
+    // A generation stands for all keys from before the log.
+    let count = |(origin, last): (_, u64)| if origin == GENERATION { 1 } else { last - had.get(origin) };
+    let entries: u64 = history::beyond(&dropped, &had).iter().map(count).fold(0, u64::saturating_add);
+    let lacks_keys = survey.marker.as_ref().is_some_and(|marker| !marker.is_whole);
+    if survey.unmarked.is_some() && !state.log.logged().is_empty() {
+        Some((entries.max(1), "the best datastore has lost its position, and no log knows which writes it has"))
+    } else if state.eviction.evicts_marker() && (had.is_empty() || lacks_keys) {
+        // A datastore that may evict every key promises none. One with an older position has outdated values, though.
+        #[cfg(feature = "testing")]
+        crate::base::coverage::COVERAGE.with_borrow_mut(|coverage| coverage.has_emptied_cache = true);
+        None
+    } else {
+        (entries > 0 || lacks_keys).then_some((entries.max(1), "no datastore has them, and the logs have dropped them"))
+    }
+}
+
+/// No replica is complete. The entries behind a damaged record are lost, unless an intact log is at least as long.
+pub fn find_damage(own: &ReplicaReport, view: &View) -> Option<Finding> {
+    let all = || view.reachable().map(|(_, report)| report).chain([own]);
+    let is_covered = |damaged: &ReplicaReport| {
+        all().any(|one| one.history.files == FileState::Intact && one.logged.includes(&damaged.logged))
+    };
+    let is_lost = all().any(|one| one.history.files == FileState::Damaged && !is_covered(one));
+    is_lost.then_some((1, "a file of the log is damaged, and may have had writes that no datastore has"))
+}
+
 impl Losses {
     pub fn recover(last: Loss, unread: Vector) -> Losses {
         Losses { last, unread, ..Losses::default() }
@@ -125,39 +160,6 @@ impl Losses {
     /// Returns the loss that no operator has accepted.
     pub fn loss(&self, view: &View) -> Loss {
         self.last.unless_accepted(view.accepted_micros)
-    }
-
-    /// No replica is complete, and this datastore is the best one. It may lack entries that the logs have dropped.
-    pub fn report_gap(&mut self, state: &ReplicaState, cx: &mut Context) {
-        let survey = state.phase.survey();
-        let mut dropped = state.log.floor().clone();
-        cx.reachable().for_each(|(_, report)| dropped.join(&history::beyond(&report.floor, state.log.logged())));
-        let had = survey.marker.as_ref().map_or_else(|| survey.unmarked.entries.clone(), Marker::reached);
-        // A generation stands for all keys from before the log.
-        let count = |(origin, last): (_, u64)| if origin == GENERATION { 1 } else { last - had.get(origin) };
-        let entries: u64 = history::beyond(&dropped, &had).iter().map(count).fold(0, u64::saturating_add);
-        let lacks_keys = survey.marker.as_ref().is_some_and(|marker| !marker.is_whole);
-        let is_in_doubt = survey.unmarked.doubt.is_some() && !state.log.logged().is_empty();
-        // A datastore that may evict every key promises none. One with an older position has outdated values, though.
-        if state.eviction.evicts_marker() && (had.is_empty() || lacks_keys) && !is_in_doubt {
-            #[cfg(feature = "testing")]
-            crate::base::coverage::COVERAGE.with_borrow_mut(|coverage| coverage.has_emptied_cache = true);
-        } else if entries > 0 || lacks_keys {
-            self.report_loss(entries.max(1), "no datastore has them, and the logs have dropped them", cx);
-        } else if is_in_doubt {
-            self.report_loss(1, "the best datastore has lost its position, and no log knows which writes it has", cx);
-        }
-    }
-
-    /// No replica is complete. The entries behind a damaged record are lost, unless an intact log is at least as long.
-    pub fn report_damage(&mut self, own: &ReplicaReport, cx: &mut Context) {
-        let all = || cx.reachable().map(|(_, report)| report).chain([own]);
-        let is_covered = |damaged: &ReplicaReport| {
-            all().any(|one| one.history.files == FileState::Intact && one.logged.includes(&damaged.logged))
-        };
-        if all().any(|one| one.history.files == FileState::Damaged && !is_covered(one)) {
-            self.report_loss(1, "a file of the log is damaged, and may have had writes that no datastore has", cx);
-        }
     }
 
     pub fn report_loss(&mut self, entries: u64, why: &str, cx: &mut Context) {

@@ -20,7 +20,8 @@ pub struct Local {
     /// See `StaleKeys::ends_with`.
     pub ends_with: u64,
     pub extension: Option<Extension>,
-    pub uniqueness: Option<Uniqueness>,
+    /// The datastore had keys before the log knew it, and the source of its rebuild has listed all of its own.
+    pub may_precede_log: bool,
     pub is_cache: bool,
 }
 
@@ -29,15 +30,6 @@ pub struct Local {
 pub struct Extension {
     pub deadline: u64,
     pub is_running: bool,
-}
-
-/// Why a datastore that is being rebuilt may have a value that its source has never seen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Uniqueness {
-    /// The datastore has writes whose entries are lost.
-    Unlogged,
-    /// The datastore had keys before the log knew it, and the source has listed all of its own.
-    BeforeLog,
 }
 
 /// The value of another replica.
@@ -77,7 +69,7 @@ pub enum Evidence {
     /// The datastore has reached the position of a reply that was accepted.
     Copy(Remote),
     /// The datastore has answered `Resolution::ReadValue`.
-    Value { own: Presence, remote: Remote, is_equal: bool },
+    Value { own: Presence, remote: Remote },
     /// The datastore has answered `Resolution::ReadDeadline`.
     Deadline { exists: bool, has_extension: bool },
     /// Another replica has only the stamps of writes that this one lacks.
@@ -127,7 +119,10 @@ pub fn resolve(local: &Local, evidence: Evidence) -> Resolution {
     match evidence {
         Evidence::Offer(remote) => resolve_offer(local, remote),
         Evidence::Copy(remote) => resolve_copy(local, remote),
-        Evidence::Value { own, remote, is_equal } => resolve_value(local, own, remote, is_equal),
+        // The sender lacks the key. An ordinary copy passes its trouble on.
+        Evidence::Value { own: Presence::Missing(_), remote } if remote.trouble.is_some() => Resolution::TakeRemote,
+        Evidence::Value { own: Presence::Missing(_), .. } => Resolution::Agree,
+        Evidence::Value { .. } => Resolution::KeepLocal(Cause::Unlogged),
         // A rolled back write may have changed the deadline again. The keys of a rebuild have no such write.
         Evidence::Deadline { exists, has_extension } if has_extension || exists && local.causes.are_recorded() => {
             Resolution::KeepLocal(Cause::LostReply)
@@ -218,30 +213,14 @@ fn resolve_copy(local: &Local, remote: Remote) -> Resolution {
     if is_missing && local.causes.are_only_eviction() {
         // The key was not evicted: it does not exist.
         Resolution::Agree
-    } else if local.uniqueness == Some(Uniqueness::Unlogged) {
-        Resolution::ReadValue
     } else if local.causes.trouble() == Some(Trouble::Tainted) && remote.extended_to.is_some() && !is_examined {
         // This datastore may be the only one that has got the extension in time.
         Resolution::ReadDeadline
-    } else if is_missing && local.uniqueness == Some(Uniqueness::BeforeLog) && !local.causes.are_recorded() {
+    } else if is_missing && local.may_precede_log && !local.causes.are_recorded() {
         // Another replica may have listed the key. If it is missing here too, its image would delete it there.
         if is_examined { Resolution::KeepLocal(Cause::Unlogged) } else { Resolution::ReadValue }
     } else {
         Resolution::TakeRemote
-    }
-}
-
-/// A value that differs from that of the source has the unlogged write.
-fn resolve_value(local: &Local, own: Presence, remote: Remote, is_equal: bool) -> Resolution {
-    match (own, remote.presence) {
-        // An ordinary copy passes the trouble of the source on.
-        _ if is_equal && remote.trouble.is_some() => Resolution::TakeRemote,
-        // An effect may have overwritten the unlogged write here, while an absent replica has that write and keeps it.
-        _ if is_equal && !local.facts.contains(Facts::SPOILED) => Resolution::Agree,
-        // The key may only have expired too early here, or have been evicted.
-        (Presence::Missing(_), Presence::Expiring) => Resolution::TakeRemote,
-        (Presence::Missing(absence), _) if absence != Absence::Deleted => Resolution::TakeRemote,
-        _ => Resolution::KeepLocal(Cause::Unlogged),
     }
 }
 

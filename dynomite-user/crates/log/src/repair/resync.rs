@@ -20,8 +20,6 @@ pub enum ResyncCause {
     Gap,
     Overflow,
     OutsideFlush,
-    FewKeys,
-    FewExpiringKeys,
     NoReload,
 }
 
@@ -56,8 +54,6 @@ impl ResyncCause {
             ResyncCause::Overflow => "its datastore has missed more than the log holds",
             ResyncCause::OutsideFlush => "another client has flushed its datastore",
             ResyncCause::NoReload => "its datastore cannot get the node's checkpoint",
-            ResyncCause::FewKeys => "its datastore has under half of the keys that the other replicas have",
-            ResyncCause::FewExpiringKeys => "its datastore has under half of the keys with deadlines: check its clock",
         }
     }
 }

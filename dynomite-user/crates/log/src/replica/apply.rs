@@ -37,7 +37,7 @@ use crate::model::position::Vector;
 use crate::model::trouble::Trouble;
 use crate::repair::Repair;
 use crate::repair::copies::Restore;
-use crate::repair::key::{Cause, Facts};
+use crate::repair::key::Cause;
 use crate::state::ReplicaState;
 use crate::state::phase::Stop;
 use crate::storage::recall::Recall;
@@ -82,14 +82,7 @@ impl Applier<'_> {
             && flight.batch.bytes() < BYTES_MAX
             && let Some(entry) = self.next_entry(&flight.applied, cx).cloned()
         {
-            if self.state.identity.has_executed(&entry) {
-                // The entries that were concurrent with this one have been applied without it.
-                if self.state.phase.is_rebuilding() {
-                    for effect in entry.effects().filter(Effect::has_key) {
-                        self.repair.queue.suspect(&effect.key, Cause::Rebuild, cx);
-                    }
-                }
-            } else if self.state.lacks_effects_of(&entry) {
+            if self.state.lacks_effects_of(&entry) {
                 if !self.prepare_window(&entry, flight)
                     || !self.prepare_recall(&entry, flight, cx)
                     || self.state.phase.stop() == Stop::Running && self.repair.delays(&entry, &flight.applied)
@@ -170,8 +163,7 @@ impl Applier<'_> {
                 kind => {
                     let (key, head, extension) = (effect.key.clone(), effect.head, effect.extension());
                     // The effect overwrites the key, or creates it. The probe shows if this datastore has it all the same.
-                    let meets_unlogged = self.state.identity.may_have_newer(&key);
-                    let is_creation = effect.head.probe == ABSENT && kind != Kind::FieldProbe && !meets_unlogged;
+                    let is_creation = effect.head.probe == ABSENT && kind != Kind::FieldProbe;
                     let is_complete = !is_concurrent && !meets_dropped && (kind == Kind::Overwrite || is_creation);
                     let mut merged = if is_concurrent || dropped == Dropped::Reduced {
                         self.merge(entry, effect, dropped, &reached, cx)
@@ -199,7 +191,7 @@ impl Applier<'_> {
                     }
                     cx.counts.conflicts += u64::from(merged.setting.is_concurrent);
                     // The datastore has writes that the origin has not seen, and whose entries are gone.
-                    if dropped == Dropped::Unknown || meets_unlogged {
+                    if dropped == Dropped::Unknown {
                         merged.assume_concurrent();
                     }
                     if kind == Kind::Derived {
@@ -220,15 +212,6 @@ impl Applier<'_> {
                         self.repair.queue.suspect(&key, Cause::Rebuild, cx);
                     } else if dropped == Dropped::Unknown {
                         self.on_unmerged(key.clone(), kind, entry, flight, cx);
-                    }
-                    if meets_unlogged && kind == Kind::Overwrite {
-                        // The datastore has lost its own writes of the key now, while an absent replica may keep them.
-                        self.repair.queue.suspect(&key, Cause::Unlogged, cx);
-                        if dropped == Dropped::Unknown {
-                            // It may also have lost later writes that its source has.
-                            self.repair.queue.suspect(&key, Cause::Rebuild, cx);
-                            self.repair.queue.learn(&key, Facts::EXAMINED | Facts::WRITTEN, true);
-                        }
                     }
                 }
             }

@@ -125,11 +125,11 @@ impl Replica {
         let is_read_only = flight.write_error.is_some();
         // An image would spread the absence of a key that a wrong clock has expired.
         let may_write = self.state.phase.is_whole() && !self.session.is_refused() && self.listing.is_none();
-        let may_write = may_write && !cx.defers_to_clock() && self.audit.obstacle(self.is_apart()).is_none();
+        let may_write = may_write && !cx.defers_to_clock() && !self.flushes.is_found();
         // The marker of the next entry stands for all earlier ones of its stream.
         let may_write = may_write && !is_read_only && flight.applied.includes(&self.state.own_entries());
         let gives_keys = self.gives_keys(flight, may_write, cx);
-        self.audit.plan_inquiry(&self.state, &self.streams, flight, gives_keys, cx);
+        self.flushes.plan_count(&self.state.phase, flight, gives_keys, cx);
         self.plan_readings(flight, cx);
         plan_search(&self.state.eviction, flight, jobs, cx);
         self.executor.limits.plan(flight, jobs, cx);

@@ -123,7 +123,7 @@ impl Replica {
             flight.clients += job.call.clients();
             let running = match cx.settings.has_memcached() {
                 true => cache::plan_call(job, flight),
-                false => self.executor.plan_call(&self.state, &self.audit, &self.repair.queue, job, flight, cx),
+                false => self.executor.plan_call(&self.state, &self.flushes, &self.repair.queue, job, flight, cx),
             };
             flight.jobs.push(running);
         }

@@ -56,8 +56,8 @@ impl Replica {
             Some(("the datastore is catching up from the files of the log", Fitness::Unable))
         } else if view.defers_to_clock() {
             Some(("this host's clock differs from those of the other replicas", Fitness::Unable))
-        } else if let Some(why) = self.audit.obstacle(self.is_apart()) {
-            Some((why, Fitness::Unable))
+        } else if self.flushes.is_found() {
+            Some(("another client has flushed the datastore", Fitness::Unable))
         } else if self.listing.as_ref().is_some_and(Listing::is_stalled) {
             Some(("a flush waits for memcached to list its keys, because it forbids flush_all (-F)", Fitness::Unable))
         } else if self.repair.queue.has_tainted() {
@@ -147,9 +147,9 @@ impl Replica {
                 stream: self.state.stream.origin(),
                 parent: self.state.identity.parent().clone(),
                 set_aside,
-                merging: self.state.identity.unlogged().map_or_default(|unlogged| unlogged.entries.clone()),
+                reserved: Vector::default(),
                 clock: None,
-                keys: self.audit.counts(),
+                keys: self.flushes.keys(),
                 loss: self.repair.losses.loss(view),
                 files: self.state.log.archive.state(),
                 offer: self.state.log.offer(),
@@ -228,6 +228,7 @@ impl Replica {
             is_relaxed: !self.syncs.is_on(),
             has_slow_disk: view.has_slow_disk,
             has_wrong_clock: view.clocks.is_wrong(),
+            awaits_resolve: self.state.phase.awaits_operator(),
             has_foreign_keys: self.state.phase.is_foreign(),
             diverged_from: self.rivals.diverged_from(&self.state.phase, view),
             loss: self.repair.losses.loss(view),

@@ -74,16 +74,13 @@ impl Replica {
             && self.rivals.is_empty()
             && !self.markers.lacks_warning(&view.clocks);
         let needs_no_repair = self.repair.queue.is_empty()
-            && self.audit.is_idle(view.now)
+            && !self.flushes.is_count_due(view.now)
             && self.repair.bridge.is_idle()
             && !self.feed.is_fetching()
             && self.recall.walk().is_none()
             && !self.streams.is_hurried()
             && self.state.log.has_room_in_memory(view);
-        let has_no_task = self.listing.is_none()
-            && self.repair.server.is_empty()
-            && self.audit.samples.is_empty()
-            && self.executor.libraries.is_idle();
+        let has_no_task = self.listing.is_none() && self.repair.server.is_empty() && self.executor.libraries.is_idle();
         // A leader may have to hand over because its datastore lags, and a former one has a batch that it cannot propose.
         let keeps_role = match self.state.election.led_term() {
             Some(_) => self.state.applied == *self.state.log.logged() || !self.lags(view),

@@ -328,14 +328,8 @@ impl Replica {
             Some(floor) => {
                 Branch::GapWhileWhole.record_if(|| self.state.phase.is_whole());
                 let is_overdue = cx.now.since(*self.streams.gap_since.get_or_insert(cx.now)) >= GAP_TIMEOUT;
-                // A skip past the datastore's position would keep its unlogged writes from being merged.
-                let lower = cx.reachable().find(|(_, one)| {
-                    is_ahead(one) && !self.state.may_open_gap(&one.floor, self.session.has_answered())
-                });
-                let awaits_lower =
-                    lower.is_none() && (!self.session.has_answered() || cx.reachable().count() < cx.others().count());
-                let floor = lower.map_or(floor, |(_, report)| report.floor.clone());
-                if is_overdue || !self.state.phase.is_whole() && !awaits_lower {
+                // A new log may yet go on from a sealed marker.
+                if is_overdue || !self.state.phase.is_whole() && self.session.has_answered() {
                     // A side that has had no leader keeps all its entries, and the other one may have quorum writes.
                     let is_replaceable = self.state.phase.is_whole() && self.state.election.voters().is_empty();
                     self.require_full_resync(ResyncCause::Gap, cx);

@@ -1,6 +1,6 @@
 //! Finds the effects between two positions of the log, and says what is known of dropped ones.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -99,13 +99,5 @@ impl ReplicaState {
             Dropped::Reduced => self.source().reduced.is_concurrent(entry, key),
             Dropped::Unknown => true,
         }
-    }
-
-    /// Returns the keys of the entries and the open decisions behind a position. `None`: any key may have changed.
-    pub fn keys_changed_since(&self, position: &Vector) -> Option<HashSet<Bytes>> {
-        let effects = self.log.beyond(position).chain(self.election.proposed()).flat_map(|entry| entry.effects());
-        let writes = effects.filter(|effect| effect.head.kind != Kind::Message);
-        let keys: Option<_> = writes.map(|effect| effect.has_key().then_some(effect.key)).collect();
-        keys.filter(|_| position.includes(self.log.floor()))
     }
 }

@@ -5,9 +5,8 @@
 //! | the histories differ, and | the replicas |
 //! |---|---|
 //! | one log can get all entries of the other one | exchange them, and the replica with a gap is rebuilt |
-//! | a datastore has its own last writes, whose log is lost | keep these keys in the rebuild, and log their images (`Unlogged`) |
-//! | a datastore has other writes that no log has | apply their logs to that datastore, and are rebuilt from it |
-//! | neither side can get all writes of the other one | delete nothing. The majority serves until an operator decides (`rivals`) |
+//! | a datastore has writes that no log has | follow `model::recovery` |
+//! | neither side can get all writes of the other one | delete nothing. The smaller side follows the other log, and its datastores then have such writes (`rivals`) |
 //!
 //! A log's *parent* is the history that it stands for without having its entries: that of the log before a time of plain
 //! replication, and those that an operator has given up.
@@ -15,12 +14,7 @@
 mod rivals;
 mod stream;
 
-use std::collections::BTreeSet;
-
-use bytes::Bytes;
-
 use crate::base::rules::invariant;
-use crate::model::entry::Entry;
 use crate::model::marker::{Lineage, Marker};
 use crate::model::position::{NodeId, Origin, Vector};
 use crate::storage::record::State;
@@ -40,14 +34,6 @@ enum Start {
     Log,
 }
 
-/// Writes that this replica has executed, and whose entries no log has any more.
-#[derive(Clone, Debug)]
-pub struct Unlogged {
-    pub entries: Vector,
-    /// `None`: they may have written any key.
-    pub keys: Option<BTreeSet<Bytes>>,
-}
-
 #[derive(Clone, Default)]
 pub struct Identity {
     lineage: Lineage,
@@ -57,7 +43,6 @@ pub struct Identity {
     founders: Vec<Origin>,
     /// The replicas that were not heard when this one began a cluster, and never since. They may have data.
     strangers: Vec<NodeId>,
-    unlogged: Option<Unlogged>,
 }
 
 impl Identity {
@@ -115,20 +100,6 @@ impl Identity {
         !marker.is_whole && marker.lineage.copies > self.lineage.copies
     }
 
-    pub fn unlogged(&self) -> Option<&Unlogged> {
-        self.unlogged.as_ref()
-    }
-
-    /// Returns true if the datastore had this entry before the log got it.
-    pub fn has_executed(&self, entry: &Entry) -> bool {
-        self.unlogged.as_ref().is_some_and(|unlogged| entry.is_within(&unlogged.entries))
-    }
-
-    /// Returns true if the datastore's value of a key may be newer than that of the source.
-    pub fn may_have_newer(&self, key: &[u8]) -> bool {
-        self.unlogged.as_ref().is_some_and(|unlogged| unlogged.keys.as_ref().is_none_or(|keys| keys.contains(key)))
-    }
-
     /// A new log goes on from the marker of a replica that has stopped in order.
     pub fn continue_from(&mut self, sealed: &Marker) {
         invariant!(
@@ -146,7 +117,6 @@ impl Identity {
         if !may_be_own || marker.is_some_and(|marker| !self.has_written(marker)) {
             self.disown_keys();
         }
-        self.unlogged = None;
     }
 
     /// The datastore's keys are from the log, or an operator has given them up.
@@ -177,17 +147,6 @@ impl Identity {
 
     pub fn on_heard(&mut self, id: NodeId) {
         self.strangers.retain(|stranger| *stranger != id);
-    }
-
-    /// A rebuild begins.
-    pub fn set_unlogged(&mut self, unlogged: Option<Unlogged>) {
-        self.unlogged = unlogged;
-    }
-
-    /// The datastore is complete. Returns the writes that it has kept, and that the log must now stand for.
-    pub fn on_whole(&mut self) -> Option<Unlogged> {
-        self.disown_keys();
-        self.unlogged.take()
     }
 
     /// An operator has given up the writes of this history.

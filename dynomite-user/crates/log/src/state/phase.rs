@@ -43,6 +43,8 @@ pub struct Seeking {
     pub is_ahead_since: Option<Moment>,
     /// Since when all replicas are heard, and none that needs a source has a better datastore.
     pub is_best_since: Option<Moment>,
+    /// That datastore may lack acknowledged writes, so it needs an operator's order to become the source.
+    pub awaits_operator: bool,
 }
 
 #[derive(Clone)]
@@ -78,31 +80,16 @@ pub struct Survey {
     pub keys: u64,
     /// The datastore has only markers of other shards, so the keys are theirs.
     pub is_newcomer: bool,
-    pub unmarked: Unmarked,
-    /// The datastore has lost keys, and those that it still has are right. `keys` is 0, so that a rebuild deletes none of them.
-    pub is_short: bool,
-    /// A wrong clock may have expired keys that the other datastores still have.
-    pub may_have_expired_early: bool,
+    /// The keys have lost their marker, and may contain these entries.
+    pub unmarked: Option<Vector>,
     pub since: Moment,
 }
 
-/// The state of keys whose marker is gone, as far as the log knows it. The default describes any other datastore.
-#[derive(Clone, Default)]
-pub struct Unmarked {
-    /// The entries that the keys may contain.
-    pub entries: Vector,
-    /// The number of those entries that count when a source is chosen.
-    pub score: u64,
-    pub doubt: Option<Doubt>,
-}
-
-/// The reason why `Unmarked::entries` may not be the position. Such keys become the source only with a loss report.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Doubt {
-    /// The datastore has started from a save without a marker, which may have any age. Or it has not confirmed the last entries.
-    MayBeBehind,
-    /// The log does not know all writes of the datastore, so a replay could execute any entry twice.
-    MayBeAhead,
+impl Survey {
+    /// Returns the committed entries that the keys contain, or may contain if they have no marker.
+    pub fn applied(&self) -> Vector {
+        self.marker.as_ref().map(|marker| &marker.applied).or(self.unmarked.as_ref()).cloned().unwrap_or_default()
+    }
 }
 
 /// A replica that stops takes no more messages, and applies its log. Its last batch writes only the marker.
@@ -120,6 +107,8 @@ pub struct Phase {
     survey: Survey,
     /// The surveyed keys may be replaced: a source includes their history, or an operator has given them up.
     is_released: bool,
+    /// An operator has ordered that they stay, whatever they lack.
+    is_resolved: bool,
     stop: Stop,
 }
 
@@ -158,7 +147,7 @@ impl Stage {
 impl Phase {
     pub fn new(is_whole: bool) -> Phase {
         let stage = if is_whole { Stage::Whole } else { Stage::seeking() };
-        Phase { stage, survey: Survey::default(), is_released: false, stop: Stop::Running }
+        Phase { stage, survey: Survey::default(), is_released: false, is_resolved: false, stop: Stop::Running }
     }
 
     pub fn enter(&mut self, next: Stage) {
@@ -224,7 +213,7 @@ impl Phase {
 
     /// A scan means nothing to a datastore with other content, so a rebuild or a deletion starts again.
     pub fn set_survey(&mut self, survey: Survey) {
-        (self.survey, self.is_released) = (survey, false);
+        (self.survey, self.is_released, self.is_resolved) = (survey, false, false);
         match &mut self.stage {
             Stage::Whole | Stage::Deleted | Stage::Foreign | Stage::SetAside(_) => {}
             Stage::Deleting(deletion) => deletion.cursor = Some(START),
@@ -234,22 +223,39 @@ impl Phase {
 
     /// Returns the surveyed marker if a source must include its history.
     pub fn claim(&self) -> Option<&Marker> {
-        let counts = |marker: &&Marker| marker.is_whole || marker.author.is_some_and(|author| author.is_merging);
-        self.survey.marker.as_ref().filter(counts).filter(|_| !self.is_released && self.survey.keys > 0)
+        self.survey.marker.as_ref().filter(|marker| marker.is_whole && !self.is_released && self.survey.keys > 0)
     }
 
     pub fn release_keys(&mut self) {
         self.is_released = true;
     }
 
-    /// The source is lost. `marker` replaces the surveyed one if the datastore still has writes of its own to merge.
-    pub fn restart_rebuild(&mut self, marker: Option<Marker>) {
-        // The datastore may have got keys meanwhile, or may have missed deletions. That must not make it outrank an equal one.
-        if self.is_rebuilding() || self.survey.is_short {
-            self.survey.keys = self.survey.keys.max(1);
+    pub fn await_operator(&mut self, awaits: bool) {
+        let Some(seeking) = self.seeking_mut() else { return };
+        if !std::mem::replace(&mut seeking.awaits_operator, awaits) && awaits {
+            tracing::error!("{}", Status::INCOMPLETE);
         }
-        if let Some(marker) = marker.filter(|marker| marker.author.is_some_and(|author| author.is_merging)) {
-            self.survey.marker = Some(marker);
+    }
+
+    pub fn awaits_operator(&self) -> bool {
+        matches!(self.stage, Stage::Seeking(Seeking { awaits_operator: true, .. }))
+    }
+
+    pub fn is_resolved(&self) -> bool {
+        self.is_resolved
+    }
+
+    /// Takes an operator's order that the keys stay. Returns false if the replica has not waited for one.
+    pub fn resolve(&mut self) -> bool {
+        self.is_resolved = self.awaits_operator() || matches!(self.stage, Stage::SetAside(_));
+        self.is_resolved
+    }
+
+    /// The source is lost.
+    pub fn restart_rebuild(&mut self) {
+        // The datastore may have got keys meanwhile, or may have missed deletions. That must not make it outrank an equal one.
+        if self.is_rebuilding() {
+            self.survey.keys = self.survey.keys.max(1);
         }
         if matches!(self.stage, Stage::Seeking(_) | Stage::Rebuilding(_)) {
             self.enter(Stage::seeking());
@@ -259,57 +265,27 @@ impl Phase {
     /// If no replica is complete, any datastore with a position is preferred to this one. Its log has all its writes.
     pub fn rank_last(&mut self) {
         self.survey.marker.iter_mut().for_each(|marker| marker.is_whole = false);
-        self.survey.unmarked.score = 0;
-    }
-
-    /// The datastore has stopped being whole because it lacks most keys.
-    pub fn on_shortfall(&mut self) {
-        self.rank_last();
-        (self.survey.keys, self.survey.is_short) = (0, true);
     }
 
     /// Returns what the other replicas are told about a datastore that has answered. `floor` is that of its log.
     pub fn content(&self, floor: &Vector) -> Content {
-        let Survey { marker, keys, is_newcomer, unmarked, may_have_expired_early, .. } = &self.survey;
-        // The marker of a flushed datastore still names all entries.
-        let is_flushed = |marker: &Marker| marker.author.is_some_and(|author| author.flushes.is_suspect);
-        let whole = marker.as_ref().filter(|marker| marker.is_whole && !is_flushed(marker));
-        let has_wrong_keys = whole.and_then(|marker| marker.author).is_some_and(|author| author.has_wrong_keys);
-        let keys = if *is_newcomer && unmarked.entries.is_empty() {
-            // The keys of a newcomer belong to other shards, unless a flush has deleted only the marker of this one.
-            0
-        } else if has_wrong_keys {
-            // The keys decide between datastores with the same entries. A source would spread its void writes.
-            keys / 2
-        } else {
-            *keys
+        let Survey { marker, keys, is_newcomer, unmarked, .. } = &self.survey;
+        let furthest = |marker: &Marker| {
+            let mut reached = marker.reached();
+            // A source loses the dropped entries that it lacks, and later entries do not make up for those.
+            if !reached.includes(floor) && Rule::GapRank.holds() {
+                reached.meet(floor);
+            }
+            reached.beyond(&Vector::default())
         };
         match self.stage {
             Stage::Whole => Content::Whole,
             Stage::Foreign => Content::Unknown,
             _ => Content::Partial {
-                entries: whole.map_or(unmarked.score, |marker| {
-                    let mut reached = marker.reached();
-                    // A source loses the dropped entries that it lacks, and later entries do not make up for those.
-                    // They do not make up for keys that have expired too early either.
-                    if !reached.includes(floor) && Rule::GapRank.holds() || *may_have_expired_early {
-                        reached.meet(floor);
-                    }
-                    reached.beyond(&Vector::default())
-                }),
-                keys,
+                entries: marker.as_ref().filter(|marker| marker.is_whole).map_or(0, furthest),
+                // The keys of a newcomer belong to other shards, unless a flush has deleted only the marker of this one.
+                keys: if *is_newcomer && unmarked.is_none() { 0 } else { *keys },
             },
-        }
-    }
-
-    /// Returns how many of the entries up to `floor` the datastore counts as having. The loss of its marker must not raise that
-    /// number: a datastore that is half rebuilt would then be preferred to one that has all keys.
-    pub fn count_dropped(&self, floor: &Vector) -> u64 {
-        let dropped = floor.beyond(&Vector::default());
-        match self.content(floor) {
-            Content::Whole => dropped,
-            Content::Partial { entries, .. } => entries.min(dropped),
-            Content::Unknown => 0,
         }
     }
 
@@ -317,9 +293,7 @@ impl Phase {
     pub fn obstacle(&self) -> Option<&'static str> {
         Some(match &self.stage {
             Stage::Whole => return None,
-            Stage::Seeking(_) | Stage::Rebuilding(_) if self.survey.is_short => {
-                "the datastore has lost most of its keys, and gets them from another replica"
-            }
+            Stage::Seeking(Seeking { awaits_operator: true, .. }) => Status::INCOMPLETE,
             Stage::Seeking(Seeking { is_ahead_since: Some(_), .. }) => {
                 "the datastore has writes that no reachable replica has, and waits for all replicas"
             }
@@ -395,38 +369,5 @@ impl Phase {
             );
         }
         self.enter(Stage::SetAside(history));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::model::marker::Author;
-    use crate::model::position::Origin;
-    use crate::state::standing::score;
-
-    #[test]
-    fn a_datastore_with_wrong_keys_gives_way_only_to_one_with_the_same_entries() {
-        let rank = |entries, keys, has_wrong_keys| {
-            let author = Some(Author { has_wrong_keys, ..Author::default() });
-            let marker =
-                Marker { is_whole: true, applied: Vector::of(Origin(1), entries), author, ..Marker::default() };
-            let mut phase = Phase::new(false);
-            phase.set_survey(Survey { marker: Some(marker), keys, ..Survey::default() });
-            score(phase.content(&Vector::default()))
-        };
-        assert!(rank(52, 12, true) < rank(52, 11, false));
-        assert!(rank(53, 11, true) > rank(52, 11, false));
-        assert!(rank(52, 11, true) > rank(52, 2, false));
-    }
-
-    #[test]
-    fn a_datastore_that_loses_its_keys_after_its_marker_ranks_last() {
-        let mut phase = Phase::new(false);
-        let unmarked = Unmarked { score: 200, ..Unmarked::default() };
-        phase.set_survey(Survey { keys: 50, unmarked, ..Survey::default() });
-        assert_eq!(phase.content(&Vector::default()), Content::Partial { entries: 200, keys: 50 });
-        phase.on_shortfall();
-        assert_eq!(phase.content(&Vector::default()), Content::Partial { entries: 0, keys: 0 });
     }
 }

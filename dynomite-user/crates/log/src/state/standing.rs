@@ -3,42 +3,18 @@
 use std::time::Duration;
 
 use super::ReplicaState;
-use super::identity::Unlogged;
-use super::phase::Survey;
 use crate::base::rules::Rule;
 use crate::model::entry::Term;
 use crate::model::history;
 use crate::model::marker::{Executed, Marker};
 use crate::model::position::{GENERATION, NodeId, Vector};
+use crate::model::recovery::Keys;
 use crate::transport::message::Content;
 use crate::transport::view::View;
 
 /// See `ReplicaState::wait_for_absent`. The longer time applies if the replica must then delete the shard's items.
 const ABSENCE_TIMEOUT: Duration = Duration::from_secs(3);
 const LONG_ABSENCE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How the history of the datastore relates to that of the complete replicas.
-pub enum Standing {
-    Included,
-    /// The same, apart from its last own entry, which cannot be merged any more.
-    LosesLastEntry,
-    /// The datastore has its own last writes in addition, and the log has everything else.
-    Mergeable(Unlogged),
-    /// The datastore has other writes in addition, and the log has everything else.
-    Ahead,
-    /// The datastore has this history, and lacks entries that the log has dropped or has wrong keys.
-    Diverged(Vector),
-}
-
-/// The fate of the decisions that a leader's datastore has executed before their commit.
-#[derive(PartialEq, Eq)]
-enum Uncommitted {
-    InLog,
-    /// They are void, or the other voters will decide that.
-    MayBeVoid,
-    /// They may have been acknowledged, and the logs that had them are lost.
-    Lost,
-}
 
 pub fn score(content: Content) -> Option<(u64, u64)> {
     if let Content::Partial { entries, keys } = content { Some((entries, keys)) } else { None }
@@ -83,8 +59,7 @@ impl ReplicaState {
 
     /// Returns the entries of this log that the datastore had before the rebuild, perhaps from a log that is lost.
     pub fn entries_in_datastore(&self) -> Vector {
-        let Survey { marker, unmarked, .. } = self.phase.survey();
-        let mut contained = marker.as_ref().map_or(&unmarked.entries, |marker| &marker.applied).clone();
+        let (marker, mut contained) = (&self.phase.survey().marker, self.phase.survey().applied());
         contained.meet(self.log.logged());
         if let Some(Marker { applied, executed: Some(last), .. }) = marker {
             let counts = |number: &u64| self.log.get(last.stream, *number).is_some_and(|one| last.includes(one));
@@ -96,94 +71,75 @@ impl ReplicaState {
 
     /// Returns true if a key that the source lacks may be from before the change to the log, and may not be compared yet. It cannot
     /// be one that was deleted, because the log has every entry that the datastore lacks. Eviction would make many such keys.
-    pub fn may_have_plain_keys(&self, view: &View) -> bool {
-        self.phase.claim().is_some_and(|marker| {
-            let is_sound = marker.executed.is_none_or(|last| self.fate_of(last, marker, view) == Uncommitted::InLog)
-                && !marker.author.is_some_and(|author| author.has_wrong_keys || author.is_merging);
-            marker.applied.get(GENERATION) > 0
-                && history::includes(&marker.applied, self.log.floor())
-                && is_sound
-                && !self.eviction.may_have_evicted()
-        })
+    pub fn may_have_plain_keys(&self) -> bool {
+        let is_plain = |marker: &Marker| marker.applied.get(GENERATION) > 0 && self.can_bring_up(marker);
+        self.phase.claim().is_some_and(is_plain) && !self.eviction.may_have_evicted()
     }
 
-    pub fn judge(&self, view: &View) -> Standing {
-        let Some(marker) = self.phase.claim().filter(|_| Rule::History.holds()) else { return Standing::Included };
-        let uncommitted = marker.executed.map_or(Uncommitted::InLog, |last| self.fate_of(last, marker, view));
-        let own = if uncommitted == Uncommitted::Lost { marker.reached() } else { marker.applied.clone() };
-        let mut lost = history::beyond(&own, self.log.logged());
-        view.sources()
-            .for_each(|(_, report)| lost = lost.filtered(|origin, last| report.history.parent.get(origin) < last));
-        let is_sound = uncommitted != Uncommitted::MayBeVoid && !marker.author.is_some_and(|one| one.has_wrong_keys);
-        let has_gap = !history::includes(&own, self.log.floor());
-        if lost.is_empty() {
-            // The history of a source includes the entries that it has skipped, but only this datastore may have their values.
-            let has_only_values = view.sources().all(|(_, report)| report.history.has_stale_keys);
-            // Unlike `has_only_lost_log`, this also accepts a former leader whose last decisions are not void.
-            let is_intact = self.identity.is_unused() && is_sound && !has_gap && !view.settings.has_memcached();
-            return if has_only_values && is_intact { Standing::Ahead } else { Standing::Included };
+    /// Returns true if the log has all entries that a datastore lacks, and that datastore has no void write and no wrong key.
+    fn can_bring_up(&self, marker: &Marker) -> bool {
+        let is_void = |last: Executed| {
+            let is_logged = self.entry(last.stream, last.number).is_some_and(|one| last.includes(one));
+            last.number > marker.applied.get(last.stream)
+                && last.number <= self.log.logged().get(last.stream)
+                && !is_logged
+        };
+        history::includes(&marker.applied, self.log.floor())
+            && !marker.executed.is_some_and(is_void)
+            && !marker.author.is_some_and(|author| author.has_wrong_keys)
+    }
+
+    /// Returns the streams in which the datastore has entries that no log has and no operator has given up.
+    pub fn unlogged(&self, view: &View) -> Vector {
+        let Some(marker) = self.phase.claim().filter(|_| Rule::History.holds()) else { return Vector::default() };
+        let lost = history::beyond(&marker.applied, self.log.logged());
+        lost.filtered(|origin, last| view.sources().all(|(_, report)| report.history.parent.get(origin) < last))
+    }
+
+    pub fn judge(&self, view: &View) -> Keys {
+        let lost = self.unlogged(view);
+        let Some(marker) = self.phase.claim().filter(|_| !lost.is_empty()) else { return Keys::Logged };
+        if self.is_of_another_cluster(marker, view) {
+            return if view.settings.has_memcached() { Keys::Logged } else { Keys::Diverged };
         }
-        let author = marker.author.filter(|author| author.node == view.id);
-        // The only replica of a datacenter is the author of its decisions, too.
-        let decisions = marker.executed.map(|last| last.stream).filter(|_| view.members.group().count() == 1);
-        let is_own =
-            |origin| author.is_some_and(|one| one.is_merging || one.stream == origin || decisions == Some(origin));
-        let are_own = lost.iter().all(|(origin, _)| is_own(origin) && origin != GENERATION);
-        let is_last_batch = |origin| author.is_some_and(|one| one.has_decided_last == (decisions == Some(origin)));
-        let is_one_batch =
-            are_own && lost.beyond(self.log.logged()) == 1 && lost.iter().all(|(one, _)| is_last_batch(one));
-        let keys = self.phase.survey().last_keys.clone().filter(|_| is_one_batch);
-        match () {
-            () if view.settings.has_memcached() && self.is_of_another_cluster(marker, view) => Standing::Included,
-            () if self.is_of_another_cluster(marker, view) => Standing::Diverged(marker.reached()),
-            // This log has every acknowledged entry of its own stream, so only the datastore's reply was lost.
-            () if has_gap && is_one_batch && lost.get(self.stream.origin()) > 0 => Standing::Included,
-            // A process sends an entry before it replies, so this one was lost with its process before any client learned of it,
-            // unless the node was cut off.
-            () if has_gap && is_one_batch => Standing::LosesLastEntry,
-            () if has_gap || !is_sound && keys.is_none() => Standing::Diverged(marker.reached()),
-            () if are_own => Standing::Mergeable(Unlogged { entries: lost, keys }),
-            () => Standing::Ahead,
+        let is_own = lost.iter().all(|(origin, _)| marker.author.is_some_and(|author| author.stream == origin));
+        // This replica gives no vote meanwhile, so a leader is that of the earlier voters, and has every quorum write.
+        let is_unconfirmed = is_own || self.shares_history(marker) && self.has_current_leader(view);
+        // The items that such writes have replaced must not return to memcached. No client has learned of a single last entry.
+        if is_unconfirmed && (!view.settings.has_memcached() || lost.beyond(self.log.logged()) == 1) {
+            Keys::Unconfirmed
+        } else if self.can_bring_up(marker) {
+            Keys::Ahead
+        } else {
+            Keys::Diverged
         }
+    }
+
+    /// Returns true if a leader has told this replica which proposals count.
+    pub fn has_current_leader(&self, view: &View) -> bool {
+        self.election.leader(view).is_some() && self.election.base().term == self.election.voted()
+    }
+
+    fn shares_history(&self, marker: &Marker) -> bool {
+        marker.applied.iter().any(|(origin, _)| origin != GENERATION && self.log.logged().get(origin) > 0)
     }
 
     /// Returns true for the keys of another cluster, for example from the wrong RDB file. Clusters need not have names, so
     /// a datastore also counts as such if this node's log has known it, and has nothing in common with its present history.
     pub fn is_of_another_cluster(&self, marker: &Marker, view: &View) -> bool {
         let is_swapped = !self.identity.is_unused() && !self.identity.has_written(marker);
-        let is_related =
-            marker.applied.iter().any(|(origin, _)| origin != GENERATION && self.log.logged().get(origin) > 0);
-        marker.author.is_some_and(|one| one.cluster != view.settings.cluster) || is_swapped && !is_related
-    }
-
-    fn fate_of(&self, last: Executed, marker: &Marker, view: &View) -> Uncommitted {
-        let (logged, entry) = (self.log.logged().get(last.stream), |number| self.entry(last.stream, number));
-        // Any majority that has acknowledged a decision has a member among half of the replicas.
-        let remembers = |id: &NodeId| view.peers.report(*id, view.now).is_some_and(|one| one.voted >= last.term);
-        let can_decide = 2 * view.members.group().filter(remembers).count() >= view.members.group().count();
-        if last.number <= marker.applied.get(last.stream) || entry(last.number).is_some_and(|one| last.includes(one)) {
-            Uncommitted::InLog
-        } else if can_decide || last.number <= logged || entry(logged).is_some_and(|one| one.term() > Some(last.term)) {
-            Uncommitted::MayBeVoid
-        } else {
-            Uncommitted::Lost
-        }
+        marker.author.is_some_and(|one| one.cluster != view.settings.cluster)
+            || is_swapped && !self.shares_history(marker)
     }
 
     /// Returns true if a candidate has proposed every decision that the datastore has in addition to the log. A follower commits
     /// before its leader does, so after the loss of its log such decisions are only proposals.
-    ///
-    /// The writes that another replica merges are no decisions. Its rebuild may need a leader, so the vote must not wait for it.
     pub fn is_proposed_by(&self, (candidate, (term, last)): (NodeId, (Term, u64)), view: &View) -> bool {
         self.phase.claim().zip(view.peers.last_report(candidate)).is_some_and(|(marker, report)| {
-            let lost = history::beyond(&marker.reached(), self.log.logged());
-            let lost = lost.filtered(|origin, _| marker.author.is_none_or(|author| author.stream != origin));
-            let is_merged = |origin, number| {
-                view.reachable().any(|(_, one)| one.history.merging.get(origin) >= number) && Rule::Merging.holds()
-            };
+            let is_own = |origin| marker.author.is_some_and(|author| author.stream == origin);
             let is_proposed = |origin, number| origin != GENERATION && report.logged.get(origin) > 0 && number <= last;
-            let is_covered = |(origin, number)| is_merged(origin, number) || is_proposed(origin, number);
-            !lost.is_empty() && lost.iter().all(is_covered) && marker.executed.is_none_or(|one| one.term <= term)
+            self.unlogged(view).iter().all(|(origin, number)| is_own(origin) || is_proposed(origin, number))
+                && marker.executed.is_none_or(|one| one.term <= term)
         })
     }
 

@@ -8,7 +8,6 @@ use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::model::entry::Entry;
 use crate::model::history::Span;
-use crate::model::marker::Marker;
 use crate::model::members::Member;
 use crate::model::position::{NodeId, Vector};
 use crate::storage::log::room_for_keys;
@@ -47,12 +46,6 @@ impl ReplicaState {
         })
     }
 
-    /// Returns true if this log, or a reachable one, still has every entry that this one has had.
-    pub fn has_complete_log(&self, view: &View) -> bool {
-        let floor = self.log.floor();
-        floor.is_empty() || view.reachable().any(|(_, report)| report.floor.is_empty() && report.logged.includes(floor))
-    }
-
     /// Returns true if a replica has the writes of this one's stream, apart from the latest.
     pub fn has_shared_with(&self, report: &ReplicaReport, view: &View) -> bool {
         let origin = self.stream.origin();
@@ -85,10 +78,19 @@ impl ReplicaState {
         may_forget
     }
 
+    /// Returns true if the node must never give up a quorum write for room.
+    pub fn is_store(&self, view: &View) -> bool {
+        view.settings.takes_checkpoints && !self.eviction.evicts_marker()
+    }
+
     /// Returns the position from which no file may be deleted, because only the files still say what a minority has written.
+    ///
+    /// Keys alone could not be merged with the quorum writes that the other racks of a store may take meanwhile.
     pub fn pinned_files(&self, view: &View) -> Option<Vector> {
         let keys_from = &self.log.reduced.extent()?.keys_from;
-        self.log.files_from().filter(|first| !first.includes(keys_from) && !self.is_shared(keys_from, view))
+        let needs_entries = self.is_store(view) && view.members.group().count() > 2 && Rule::MinorityFiles.holds();
+        let dropped = if needs_entries { self.log.floor() } else { keys_from };
+        self.log.files_from().filter(|first| !first.includes(dropped) && !self.is_shared(dropped, view))
     }
 
     /// Returns true if the complete replicas that have applied these entries are a majority. The first one breaks a tie.
@@ -167,17 +169,6 @@ impl ReplicaState {
         let is_shared = view.others().any(has_own) && !has_own_commit || view.others().next().is_none();
         let is_final = !has_dirty_keys && self.reached(&self.applied) == self.applied;
         self.phase.is_whole() && is_final && is_shared && !self.awaits_witnesses(view)
-    }
-
-    /// Returns true if the datastore of an incomplete replica may follow this log now, and could not after a skip to `floor`.
-    pub fn may_open_gap(&self, floor: &Vector, has_answered: bool) -> bool {
-        if self.phase.is_whole() || !Rule::LowFloor.holds() {
-            return false;
-        }
-        match self.phase.claim().map(Marker::reached) {
-            Some(reached) => reached.includes(self.log.floor()) && !reached.includes(floor),
-            None => !has_answered,
-        }
     }
 
     /// If a replica is down and needs a rebuild already, returns the entries that no other replica needs. This replica

@@ -6,8 +6,8 @@ use crate::base::coverage::Branch;
 use crate::base::rules::Rule;
 use crate::model::entry::Term;
 use crate::model::position::NodeId;
+use crate::model::recovery::Keys;
 use crate::state::phase::Stage;
-use crate::state::standing::Standing;
 use crate::transport::view::View;
 
 impl ReplicaState {
@@ -36,10 +36,10 @@ impl ReplicaState {
     fn withholds_vote(&self, candidate: Option<(NodeId, (Term, u64))>, has_answered: bool, view: &View) -> bool {
         let is_ahead = || {
             view.sources().next().is_some()
-                && !matches!(self.judge(view), Standing::Included | Standing::LosesLastEntry)
+                && matches!(self.judge(view), Keys::Ahead | Keys::Diverged)
                 && !candidate.is_some_and(|candidate| self.is_proposed_by(candidate, view))
         };
-        matches!(self.phase.stage(), Stage::Seeking(_))
+        matches!(self.phase.stage(), Stage::Seeking(_) | Stage::SetAside(_))
             && !self.election.is_voter()
             && (!has_answered || is_ahead() || self.may_be_adopted(view))
     }

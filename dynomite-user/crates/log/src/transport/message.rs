@@ -17,7 +17,6 @@ use crate::model::call::{Call, Outcome};
 use crate::model::checkpoint::Saving;
 use crate::model::entry::{Base, Entry, Term};
 use crate::model::fault::Fault;
-use crate::model::key_counts::{Class, KeyCounts};
 use crate::model::position::{Origin, Vector};
 use crate::model::trouble::Trouble;
 pub use envelope::{Envelope, InvalidMessage};
@@ -134,12 +133,9 @@ pub(crate) enum Message {
         origin: Origin,
         entries: Vector,
     },
-    WantSample {
-        id: u64,
-        class: Class,
-        cursor: Bytes,
-    },
-    Sample(Box<Sample>),
+    /// A question of version 9 that gets no answer, and the place of that answer.
+    WantSample(u64, u8, bool, Bytes),
+    Sample,
     /// An operator has accepted the losses of all shards up to this time.
     Accepted(u64),
     /// The next bytes of the link's backlog, which consists of encoded messages. See `outbox`.
@@ -415,19 +411,6 @@ pub(crate) struct Image {
     /// See `StaleKeys::ends_with`.
     #[serde(skip)]
     pub ends_with: u64,
-}
-
-/// Keys that a datastore has, each with its deadline.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Sample {
-    pub id: u64,
-    pub keys: Vec<(Bytes, Option<u64>)>,
-    pub cursor: Bytes,
-    /// The entries that the datastore had applied. No later entry of its log names one of the keys.
-    pub taken: Vector,
-    pub counts: KeyCounts,
-    /// Another client may have flushed this datastore, too.
-    pub is_suspect: bool,
 }
 
 /// A part of the list of reduced keys.

@@ -241,12 +241,6 @@ impl Peers {
         self.fitness(id, now) >= Fitness::Behind
     }
 
-    /// The same, or the replica serves nothing because of its keys. That one still shows which keys it has.
-    pub fn gives_samples(&self, id: NodeId, now: Moment) -> bool {
-        let is_unfit = |peer: &Peer| peer.report.fault == Some(Fault::DatastoreUnfit);
-        self.follows_log(id, now) || self.is_reachable(id, now) && self.peers.get(&id).is_some_and(is_unfit)
-    }
-
     pub fn process(&self, id: NodeId) -> u64 {
         self.peers.get(&id).map_or(0, |peer| peer.report.process)
     }

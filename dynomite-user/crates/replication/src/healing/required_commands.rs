@@ -94,10 +94,13 @@ fn find_missing(datastore: &mut Conversation) -> io::Result<MissingCommands> {
 
 /// Returns true if the error concerns the command itself, and not its key or the state of the datastore.
 pub fn is_denial(reply: &[u8]) -> bool {
-    let reply = String::from_utf8_lossy(reply);
-    reply.starts_with("-NOPERM") && reply.contains("to run the")
-        || reply.starts_with("-ERR unknown command")
-        || reply.starts_with("-ERR unknown subcommand")
+    reply.starts_with(b"-") && names_denial(&String::from_utf8_lossy(reply))
+}
+
+/// The same for a text that quotes the error.
+pub fn names_denial(text: &str) -> bool {
+    text.contains("NOPERM") && text.contains("to run the")
+        || ["ERR unknown command", "ERR unknown subcommand"].iter().any(|words| text.contains(words))
 }
 
 #[cfg(test)]

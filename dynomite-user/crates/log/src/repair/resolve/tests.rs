@@ -1,6 +1,6 @@
 //! Enumerates the inputs of `resolve`.
 
-use super::{Evidence, Extension, Local, Presence, Remote, Resolution, Skipped, Stamps, Uniqueness, resolve};
+use super::{Evidence, Extension, Local, Presence, Remote, Resolution, Skipped, Stamps, resolve};
 use crate::model::trouble::Trouble;
 use crate::repair::absence::Absence;
 use crate::repair::key::{Cause, Causes, Facts};
@@ -32,7 +32,7 @@ fn senders() -> Vec<Local> {
         staleness: None,
         ends_with: 0,
         extension: None,
-        uniqueness: None,
+        may_precede_log: false,
         is_cache: false,
     };
     let all = vary(vec![first], Cause::ALL, |one, cause| Local { causes: one.causes.with(cause), ..one });
@@ -45,8 +45,7 @@ fn senders() -> Vec<Local> {
 fn locals() -> Vec<Local> {
     let facts: Vec<Facts> = Facts::all().iter().chain([Facts::empty(), Facts::all()]).collect();
     let all = vary(senders(), &facts, |one, facts| Local { facts, ..one });
-    let uniquenesses = [None, Some(Uniqueness::Unlogged), Some(Uniqueness::BeforeLog)];
-    let all = vary(all, &uniquenesses, |one, uniqueness| Local { uniqueness, ..one });
+    let all = vary(all, &[false, true], |one, may_precede_log| Local { may_precede_log, ..one });
     vary(all, &[false, true], |one, is_cache| Local { is_cache, ..one })
 }
 
@@ -151,7 +150,7 @@ fn a_doubtful_absence_deletes_no_key_elsewhere_before_the_other_replicas_are_ask
     let remote = remotes()[0];
     for local in locals() {
         for own in PRESENCES[3..].iter().copied() {
-            assert_eq!(resolve(&local, Evidence::Value { own, remote, is_equal: false }), Resolution::TakeRemote);
+            assert_eq!(resolve(&local, Evidence::Value { own, remote }), Resolution::Agree);
             if matches!(resolve(&local, Evidence::Image(own)), Resolution::KeepLocal(_)) {
                 assert!(local.facts.intersects(Facts::AGREED | Facts::URGENT), "{local:?}");
                 assert_ne!(own, Presence::Missing(Absence::MaybeFlushed));
@@ -171,35 +170,17 @@ fn a_replica_that_lacks_writes_takes_no_possible_eviction_from_one_that_owes_an_
 }
 
 #[test]
-fn no_copy_replaces_an_unlogged_write_unread() {
-    let remotes = remotes();
-    for local in locals().iter().filter(|local| local.uniqueness == Some(Uniqueness::Unlogged)) {
-        for remote in &remotes {
-            assert_ne!(resolve(local, Evidence::Copy(*remote)), Resolution::TakeRemote, "{local:?}");
-        }
-    }
-}
-
-#[test]
 fn a_key_from_before_the_log_gets_an_image_only_if_it_exists() {
     let causes = Causes::default().with(Cause::Rebuild);
-    let local = Local { causes, uniqueness: Some(Uniqueness::BeforeLog), ..senders()[0] };
+    let local = Local { causes, may_precede_log: true, ..senders()[0] };
     let missing = Presence::Missing(Absence::Deleted);
     let remote = Remote { presence: missing, ..remotes()[0] };
     assert_eq!(resolve(&local, Evidence::Copy(remote)), Resolution::ReadValue);
-    let after_read = |own| resolve(&local, Evidence::Value { own, remote, is_equal: own == missing });
+    let after_read = |own| resolve(&local, Evidence::Value { own, remote });
     assert_eq!(
         [missing, Presence::Lasting].map(after_read),
         [Resolution::Agree, Resolution::KeepLocal(Cause::Unlogged)]
     );
-}
-
-#[test]
-fn an_equal_value_gets_an_image_if_an_effect_may_have_replaced_its_unlogged_write() {
-    let evidence = Evidence::Value { own: Presence::Lasting, remote: remotes()[0], is_equal: true };
-    let local = Local { uniqueness: Some(Uniqueness::Unlogged), ..senders()[0] };
-    assert_eq!(resolve(&local, evidence), Resolution::Agree);
-    assert_eq!(resolve(&Local { facts: Facts::SPOILED, ..local }, evidence), Resolution::KeepLocal(Cause::Unlogged));
 }
 
 #[test]

@@ -336,7 +336,7 @@ impl Replica {
 
     /// The writer has emptied one of those databases.
     pub fn on_database_emptied(&mut self) {
-        self.audit.flushes.on_harmless_flush();
+        self.flushes.on_harmless_flush();
     }
 
     /// Makes the entry of a job for which `logged_first` has returned these databases. Its reply waits until this replica has

@@ -32,8 +32,14 @@ struct Place {
 pub struct Replay {
     /// By the hash of the key with the deadline, so that the table holds neither keys nor entries.
     places: HashMap<u64, Place>,
-    /// The table has the replacements of these entries, and is dropped behind them. `None`: no deadline has passed yet.
-    covered: Option<Vector>,
+    /// `None`: no deadline has passed yet.
+    covered: Option<Covered>,
+}
+
+/// The table has the replacements of these entries, and is dropped behind them.
+#[derive(Clone)]
+struct Covered {
+    entries: Vector,
     /// The table is from a search, and so also has deadlines that may pass during the replay.
     is_searched: bool,
 }
@@ -55,7 +61,7 @@ impl Replay {
     /// The datastore gets an entry.
     #[inline]
     pub fn on_entry(&mut self, entry: &Entry) {
-        if self.covered.as_ref().is_some_and(|covered| !entry.is_within(covered)) {
+        if self.covered.as_ref().is_some_and(|covered| !entry.is_within(&covered.entries)) {
             *self = Replay::default();
         }
     }
@@ -67,11 +73,11 @@ impl Replay {
 
     /// A search has added the replacements of these entries.
     pub fn on_searched(&mut self, entries: Vector) {
-        (self.covered, self.is_searched) = (Some(entries), true);
+        self.covered = Some(Covered { entries, is_searched: true });
     }
 
     pub fn has_searched(&self, entries: &Vector) -> bool {
-        self.is_searched && self.covered.as_ref().is_some_and(|covered| covered.includes(entries))
+        self.covered.as_ref().is_some_and(|covered| covered.is_searched && covered.entries.includes(entries))
     }
 }
 
@@ -87,7 +93,8 @@ impl Applier<'_> {
                 || is_remote(entry, view)
         };
         let has_passed = may_have_expired(timed.deadline.cast_signed(), view.wall_micros / 1000);
-        if !(self.replay.is_searched || has_passed && is_late()) {
+        let is_searched = self.replay.covered.as_ref().is_some_and(|covered| covered.is_searched);
+        if !(is_searched || has_passed && is_late()) {
             return false;
         }
         if self.replay.covered.is_none() {
@@ -95,7 +102,7 @@ impl Applier<'_> {
             for later in log.beyond(applied) {
                 own_replacements(later, view).for_each(|one| self.replay.add(later, &one, view));
             }
-            self.replay.covered = Some(log.logged().clone());
+            self.replay.covered = Some(Covered { entries: log.logged().clone(), is_searched: false });
         }
         self.replay.places.get(&hash_of(&timed, view)).is_some_and(|later| {
             if (later.origin, later.number) == (entry.origin, entry.number) {

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use dynomite_protocol::{Database, Refusal};
 
 use super::{Applier, mismatch};
-use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::datastore::batch::Frames;
 use crate::merge::probes::{has_kept, judge_probe, may_have_expired};
@@ -114,12 +113,6 @@ impl Applier<'_> {
         self.repair.queue.learn(key, Facts::MISSING, here == ABSENT);
         if has_kept(here, there, setting) {
             self.repair.queue.learn(key, Facts::KEPT, true);
-        }
-        // Later updates create an expired or evicted key again, and that remnant must not pass for an unlogged write.
-        let has_expired = extension.is_some() && may_have_expired(there, cx.wall_micros / 1000);
-        let is_lost = here == ABSENT && there != ABSENT && (has_expired || setting.may_be_evicted);
-        if is_lost && self.state.identity.may_have_newer(key) && Rule::Remnant.holds() {
-            self.repair.queue.learn(key, Facts::EXAMINED, true);
         }
         if there == ABSENT {
             // The origin may have missed a running extension, too. So that one still counts, unless the key has a new life here.

@@ -21,9 +21,8 @@ use crate::model::position::{Origin, Vector};
 use crate::repair::publish::Imaged;
 use crate::replica::apply::insertions::Insertions;
 use crate::replica::apply::steps::Step;
-use crate::replica::audit::Inquiry;
-use crate::replica::audit::outside_flushes::FlushCheck;
 use crate::replica::execute::job::Running;
+use crate::replica::flushes::check::FlushCheck;
 
 /// A batch that is being planned or executed.
 #[derive(Clone, Default)]
@@ -31,7 +30,6 @@ pub struct Flight {
     pub batch: Batch,
     pub steps: Vec<Step>,
     pub insertions: Insertions,
-    pub inquiry: Inquiry,
     pub flush_check: FlushCheck,
     pub readings: Vec<Reading>,
     /// The keys of which this replica logs an image.
@@ -104,7 +102,7 @@ impl Flight {
     pub fn is_routine(&self) -> bool {
         self.readings.is_empty()
             && self.imaged.is_empty()
-            && self.inquiry.is_empty()
+            && self.flush_check.info_at.is_none()
             && !self.has_copies
             && !self.ends_skipped_flush
     }

@@ -152,11 +152,8 @@ impl Replica {
     /// Gives the entry of a batch its stream and its number, and returns the marker behind the batch.
     fn next_marker(&mut self, flight: &mut Flight, cx: &mut Context) -> Marker {
         let (mut applied, mut executed) = (flight.applied.clone(), self.state.speculation.executed());
-        let before = self.markers.last().and_then(|marker| marker.author);
-        let mut has_decided_last = before.is_some_and(|author| author.has_decided_last);
         if flight.has_writes {
             invariant!(self.state.phase.is_whole(), "only a complete datastore makes entries");
-            has_decided_last = flight.decides();
             flight.entry = Some(match flight.term {
                 Some(term) => {
                     let (stream, number) =
@@ -171,8 +168,6 @@ impl Replica {
                 }
             });
         }
-        let unlogged = self.state.identity.unlogged().filter(|_| self.state.phase.is_rebuilding());
-        unlogged.iter().for_each(|unlogged| applied.join(&unlogged.entries));
         let mut lineage = self.state.identity.lineage();
         lineage.copies += u64::from(flight.has_copies || flight.ends_skipped_flush);
         let is_for_merge = self.seals_for_merge(flight, cx);
@@ -180,16 +175,16 @@ impl Replica {
             cluster: cx.settings.cluster,
             node: if is_for_merge { NodeId::default() } else { cx.id },
             stream: self.state.stream.origin(),
-            has_decided_last,
+            reserved: false,
             has_wrong_keys: self.state.phase.is_whole()
                 && (self.repair.queue.has_tainted()
                     || self.repair.queue.count_refused() > 0
                     || self.repair.queue.stale().wants_any()),
-            is_merging: unlogged.is_some(),
+            also_reserved: false,
             era: cx.stamps.era(),
             ahead_until: cx.clocks.ahead_until(),
             is_open: false,
-            flushes: self.audit.flushes.note(&flight.flush_check),
+            flushes: self.flushes.note(&flight.flush_check),
         };
         let (is_whole, is_sealed) =
             (self.state.phase.is_whole(), self.state.phase.stop() == Stop::Sealed || is_for_merge);
@@ -209,7 +204,7 @@ impl Replica {
         let is_unchanged = self.state.phase.is_rebuilding()
             && flight.steps.is_empty()
             && self.state.phase.survey().keys > 0
-            && self.markers.last().is_none_or(|last| last.is_whole);
+            && self.markers.last().into_iter().chain(&self.state.phase.survey().marker).all(|one| one.is_whole);
         let is_written = !self.state.phase.is_without_source()
             && !is_unchanged
             && flight.write_error.is_none()

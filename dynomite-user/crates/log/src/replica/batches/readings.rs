@@ -38,7 +38,7 @@ pub enum Reading {
 impl Replica {
     /// Returns what it proves that the datastore lacks a key.
     pub fn absence(&self, view: &View) -> Absence {
-        Absence::here(&self.state, self.audit.doubts_absence(&self.state.phase), view)
+        Absence::here(&self.state, self.flushes.is_found(), view)
     }
 
     /// Returns true if a batch is about to read values for other replicas. `may_write`: it can make an entry of images.

@@ -19,10 +19,10 @@ use crate::model::entry::{Decision, Entry};
 use crate::model::marker::Executed;
 use crate::model::position::Origin;
 use crate::repair::resync::ResyncCause;
-use crate::replica::audit::outside_flushes::OutsideFlush;
 use crate::replica::execute::eviction::on_marker_evicted;
 use crate::replica::execute::job::Running;
 use crate::replica::execute::quotes;
+use crate::replica::flushes::check::OutsideFlush;
 use crate::replica::lifecycle::reload::Reload;
 use crate::replica::redis::calls::complete_calls;
 use crate::replica::{Replica, cache};
@@ -83,7 +83,7 @@ impl Replica {
                 }
                 let found = found.map(|found| Value::of(found).text());
                 let is_flushed = found.is_some_and(|found| may_be_flushed(found, &self.markers, &self.state));
-                if self.audit.flushes.holds_replies(flight, &replies, is_flushed, cx) {
+                if self.flushes.holds_replies(flight, &replies, is_flushed, cx) {
                     return used;
                 }
                 let mut flight = self.session.finish();
@@ -155,12 +155,12 @@ impl Replica {
 
     /// Gives the batch up, and returns false, if it has met other data than expected. `found` is the previous marker.
     fn check_position(&mut self, flight: &Flight, found: Option<&[u8]>, cx: &mut Context) -> bool {
-        let flush = self.audit.flushes.classify(&flight.flush_check);
+        let flush = self.flushes.classify(&flight.flush_check);
         // The connection has not broken, so the datastore still has exactly what the batches have given it.
         if flush == Some(OutsideFlush::OneDatabase) && may_be_flushed(found, &self.markers, &self.state) {
             Branch::FlushedMarker.record_if(|| true);
             tracing::warn!("another client has flushed the database with the log's position, which is written again");
-            self.audit.flushes.on_harmless_flush();
+            self.flushes.on_harmless_flush();
             self.markers.on_flushed();
         }
         if flight
@@ -180,7 +180,6 @@ impl Replica {
             cx.out.closes_datastore = true;
             // The batch has met wrong data. Other replicas execute its calls, and the rebuild removes its effects here.
             if cx.others().next().is_some() || self.wants_reload() {
-                // The rebuild hides a FLUSHALL from the audit, but the operator must learn of it.
                 cx.counts.shortfalls += u64::from(flush == Some(OutsideFlush::SeveralDatabases));
                 // With an empty entry in the log, the marker claims no write that a rebuild would have to keep.
                 if let Some(entry) =
@@ -211,9 +210,12 @@ impl Replica {
         } else if flight.has_copies {
             self.state.identity.invalidate_markers();
         }
-        // A replica that is away or incomplete may have the keys, too, so the calls wait for the audit in any case.
-        let has_met_flush = self.audit.has_met_flush(flight) && !cx.is_only_replica();
-        self.audit.complete_inquiry(&mut self.state, &self.repair.queue, flight, &mut replies, cx);
+        self.flushes.complete_count(&mut self.state, flight, &mut replies, cx);
+        let has_met_flush = self.flushes.is_found() && !cx.is_only_replica();
+        if has_met_flush {
+            // A leader that steps down never proposes the batch, and its calls go to the next one.
+            self.state.election.step_down("another client has flushed its datastore");
+        }
         for reading in std::mem::take(&mut flight.readings) {
             self.complete_reading(reading, flight, &mut replies, cx);
         }

@@ -13,15 +13,14 @@ use crate::context::Context;
 use crate::datastore::scan::START;
 use crate::model::clocks::has_expired_live_keys;
 use crate::model::effect::{Effect, FUNCTIONS};
-use crate::model::entry::Entry;
 use crate::model::marker::Marker;
 use crate::model::members::Member;
 use crate::model::position::{NodeId, Vector};
+use crate::model::recovery::{Action, Keys, Others, OwnLog, decide};
 use crate::repair::key::Cause;
 use crate::repair::listing::Scanned;
 use crate::repair::resync::ResyncCause;
 use crate::replica::Replica;
-use crate::state::identity::Unlogged;
 use crate::state::phase::{Rebuild, Stage, Survey};
 use crate::transport::message::{Content, FileState, Message, ReplicaReport};
 use crate::transport::pull::{ANSWER_TIMEOUT, Pull};
@@ -53,9 +52,23 @@ fn working_source(after: &Vector, logged: &Vector, view: &View) -> Option<NodeId
 
 impl Replica {
     pub fn require_full_resync(&mut self, why: ResyncCause, cx: &mut Context) {
-        if self.state.phase.is_whole() && !self.reloads_for(why, cx) {
-            tracing::warn!("this node's replica must be rebuilt: {}", why.text());
-            self.leave_phase(Stage::seeking(), self.markers.last().cloned(), cx);
+        self.recover(Some(why), cx);
+    }
+
+    /// `trouble` says why no replay can bring a whole datastore up to date. `find_source` goes on with one that needs keys.
+    pub fn recover(&mut self, trouble: Option<ResyncCause>, cx: &mut Context) {
+        let log = match trouble {
+            None => OwnLog::Fits,
+            Some(why) if self.checkpoints.mend(why) => OwnLog::HasCheckpoint,
+            Some(_) => OwnLog::Useless,
+        };
+        match (decide(self.facts(log, Keys::Logged, Others::Unsettled, cx)), trouble) {
+            (Action::Reload, Some(why)) if self.state.phase.is_whole() => self.reload_for(why, cx),
+            (Action::Wait, Some(why)) if self.state.phase.is_whole() => {
+                tracing::warn!("this node's replica must be rebuilt: {}", why.text());
+                self.leave_phase(Stage::seeking(), self.markers.last().cloned(), cx);
+            }
+            _ => {}
         }
     }
 
@@ -126,7 +139,6 @@ impl Replica {
     pub fn order_rebuild(&mut self, cx: &mut Context) {
         self.state.identity.disown_keys();
         self.require_full_resync(ResyncCause::Ordered, cx);
-        self.state.identity.set_unlogged(None);
         self.state.phase.release_keys();
     }
 
@@ -135,21 +147,17 @@ impl Replica {
         self.restart_rebuild("the writes during a copy have exceeded log_bytes_max");
     }
 
-    fn restart_rebuild(&mut self, why: &str) {
+    pub fn restart_rebuild(&mut self, why: &str) {
         if self.state.phase.is_rebuilding() {
             tracing::warn!("the rebuild starts again, because {why}");
         }
-        self.state.phase.restart_rebuild(self.markers.last().cloned());
+        self.state.phase.restart_rebuild();
     }
 
     /// Begins the first scan as soon as the log is ready for it. The source has applied the entries of `copied`.
-    pub fn begin_rebuild(&mut self, source: NodeId, mut copied: Vector, unlogged: Option<Unlogged>, cx: &mut Context) {
+    pub fn begin_rebuild(&mut self, source: NodeId, mut copied: Vector, cx: &mut Context) {
         // A key may keep its value, so the datastore must get no entry twice.
         let mut skipped = self.state.entries_in_datastore();
-        if unlogged.is_some() {
-            // The datastore has everything that the log has dropped, but perhaps as decisions before their commit.
-            skipped.join(self.state.log.floor());
-        }
         // Behind a gap no entry makes a value right. Keys from before the log need its deletions all the same.
         if !skipped.includes(self.state.log.floor()) && !self.state.identity.has_own_keys() {
             let Some(seeking) = self.state.phase.seeking_mut() else { return };
@@ -164,20 +172,14 @@ impl Replica {
             }
         }
         // The replies of an earlier batch would take keys out of the queue, although they may have become wrong since.
-        if self.session.is_busy() {
+        if self.session.is_busy() || cx.out.closes_datastore {
             return;
         }
         self.state.applied.join(&skipped);
         cx.counts.rebuilds += 1;
         self.forget_stale_keys();
-        match &unlogged {
-            Some(_) => tracing::info!("the datastore has writes that no log has, so the rebuild keeps their keys"),
-            None => {
-                self.state.phase.release_keys();
-                self.audit.flushes.on_rebuild_begun();
-            }
-        }
-        self.state.identity.set_unlogged(unlogged);
+        self.state.phase.release_keys();
+        self.flushes.forget();
         self.repair.queue.suspect(FUNCTIONS, Cause::Rebuild, cx);
         // An open decision is not executed again. If this datastore has lost its keys, neither scan would list them.
         let reached = self.state.reached(&self.state.applied);
@@ -227,9 +229,8 @@ impl Replica {
                     cx.send(*source, Message::Scan { id, cursor: cursor.clone() });
                 }
             }
-            Rebuild::Finishing if !self.repair.queue.has_tainted() => {
+            Rebuild::Finishing if !self.repair.queue.has_tainted() && !self.flushes.is_found() => {
                 tracing::info!("this node's replica is complete");
-                self.audit.flushes.on_rebuild_ended();
                 self.become_whole(cx);
             }
             _ if !cx.others().any(|member| cx.is_source(member.id) || is_awaited(member.id, cx)) => {
@@ -246,27 +247,9 @@ impl Replica {
         self.repair.scanned = Scanned::default();
         self.state.log.archive.set_state(FileState::Intact);
         self.state.applied.join(self.state.log.floor());
-        if let Some(unlogged) = self.state.identity.on_whole() {
-            self.log_lost_entries(&unlogged.entries, cx);
-        }
+        self.state.identity.disown_keys();
         self.streams.begin_catch_up(cx.now);
         self.fetch_missing(cx);
-    }
-
-    /// Entries without effects take the numbers of those that are lost. The images of the keys that differ follow.
-    fn log_lost_entries(&mut self, lost: &Vector, cx: &mut Context) {
-        for (origin, last) in lost.iter() {
-            for number in self.state.log.logged().get(origin) + 1..=last {
-                let (micros, shard, seen) = (cx.next_stamp(), cx.tokens.id(), Vector::of(origin, number - 1));
-                let entry = Entry { origin, number, micros, shard, seen, decision: None, effects: Bytes::new() };
-                self.state.election.append_received(entry.into(), &mut self.state.log.store, cx);
-            }
-        }
-        // The datastore has the entries that have arrived meanwhile, too.
-        self.state.applied.join(lost);
-        self.session.flight_mut().into_iter().for_each(|flight| flight.applied.join(lost));
-        let keys: Vec<Bytes> = self.repair.queue.iter().map(|(key, _)| key.clone()).collect();
-        keys.iter().for_each(|key| self.repair.queue.set_urgent(key));
     }
 
     pub fn on_keys(&mut self, id: u64, keys: &[Bytes], next: Bytes, theirs: u64, cx: &mut Context) {

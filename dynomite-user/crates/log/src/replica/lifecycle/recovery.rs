@@ -14,8 +14,7 @@
 //! | the marker is further ahead after a power failure | waits for the entries that other replicas have; or else replaces it |
 //! | a damaged record, or a marker further ahead otherwise | rebuilds the datastore, and becomes a new incarnation |
 //!
-//! A replica with a checkpoint replaces its datastore by a `reload`, and any other one by a `rebuild`. `start` opens the files, and
-//! `source` decides which keys a rebuild may replace.
+//! `model::recovery` decides whether a `reload` or a `rebuild` replaces the datastore. `start` opens the files.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,7 +42,7 @@ use crate::repair::resync::ResyncCause;
 use crate::replica::Replica;
 use crate::replica::execute::written_keys;
 use crate::replica::redis::limits;
-use crate::state::phase::{Doubt, Stage, Survey, Unmarked};
+use crate::state::phase::{Stage, Survey};
 use crate::storage::recall::Recall;
 use crate::transport::message::ReplicaReport;
 use crate::transport::view::View;
@@ -104,21 +103,16 @@ impl Replica {
     /// count, and a datastore that became the source before that would void the later ones.
     pub fn awaits_lost_tail(&self, view: &View) -> bool {
         let (log, election) = (&self.state.log, &self.state.election);
-        let is_meant = self.is_interrupted() && Rule::LostTail.holds();
+        // A log with a gap gets past it only together with its datastore.
+        let is_meant = self.is_interrupted() && self.repair.bridge.is_idle() && Rule::LostTail.holds();
         let marker = self.markers.last().filter(|one| is_meant && self.state.identity.has_written(one));
         let Some(reached) = marker.map(Marker::reached) else { return false };
         let has_more = |report: &ReplicaReport| {
             let is_lacked = |(origin, last): (_, u64)| last.min(report.logged.get(origin)) > log.logged().get(origin);
             log.logged().includes(&report.floor) && reached.iter().any(is_lacked)
         };
-        !self.has_current_leader(view) && reached.get(election.base().stream) > election.committed(log)
+        !self.state.has_current_leader(view) && reached.get(election.base().stream) > election.committed(log)
             || view.reachable().any(|(_, report)| has_more(report))
-    }
-
-    /// Returns true if a leader has told this replica which proposals count.
-    pub fn has_current_leader(&self, view: &View) -> bool {
-        let election = &self.state.election;
-        election.leader(view).is_some() && election.base().term == election.voted()
     }
 
     /// Returns true if a power failure may have left the datastore ahead of the files of a replica that syncs.
@@ -154,7 +148,6 @@ impl Replica {
             return 0;
         };
         let is_first_answer = !self.session.has_answered();
-        let had_dropped = self.state.phase.count_dropped(self.state.log.floor());
         self.markers.on_read(Value::of(position).text());
         if self.awaits_lost_tail(cx) {
             self.session.lose();
@@ -171,9 +164,9 @@ impl Replica {
         if self.reload == Reload::Done {
             self.on_reloaded(cx);
         } else if let Some(author) = self.markers.last().and_then(|marker| marker.author).filter(|_| is_first_answer) {
-            self.audit.flushes.recall(author.flushes, cx);
+            self.flushes.recall(author.flushes);
         }
-        self.audit.on_greeting(info, &self.state.eviction, cx);
+        self.flushes.on_greeting(info, cx);
         self.session.on_greeted(cx.random.u64(1..));
         self.executor.libraries.invalidate();
         self.listing = None;
@@ -242,11 +235,8 @@ impl Replica {
         }
         // A replay onto keys that have only lost their marker would repeat writes. But without a flush, a datastore with only
         // the markers of other shards has restarted from a save from before this shard's keys arrived.
-        let has_lost_marker = marker.is_none() && keys > 0 && (!is_newcomer || self.audit.flushes.has_suspects());
-        let may_have_expired_early = cx.clocks.is_wrong() || cx.clocks.was_ahead(cx.wall_micros);
-        let mut unmarked = Unmarked::default();
+        let has_lost_marker = marker.is_none() && keys > 0 && (!is_newcomer || self.flushes.is_found());
         if has_lost_marker {
-            unmarked = self.survey_unmarked(&checked, had_dropped, may_have_expired_early);
             // The keys still contain the uncommitted decisions, which their commit must not execute again.
             let own_proposal = self.state.election.last_own_proposal().filter(|_| is_first_answer);
             Branch::OwnProposalWithoutMarker.record_if(|| executed.is_none() && own_proposal.is_some());
@@ -257,46 +247,12 @@ impl Replica {
             last_keys,
             keys,
             is_newcomer,
-            unmarked,
+            unmarked: has_lost_marker.then(|| self.streams.known().clone()),
             checked,
-            is_short: false,
-            may_have_expired_early,
             since: cx.now,
         });
         self.streams.begin_catch_up(cx.now);
         replies.iter().map(|reply| reply.len()).sum()
-    }
-
-    /// The datastore has keys, and has lost its marker. `had_dropped` is its `Phase::count_dropped` from before that.
-    fn survey_unmarked(&self, checked: &Vector, had_dropped: u64, may_have_expired_early: bool) -> Unmarked {
-        let (entries, flushes) = (self.streams.known().clone(), &self.audit.flushes);
-        if entries.is_empty() || self.markers.may_be_ahead_of_log() {
-            return Unmarked { entries, score: 0, doubt: Some(Doubt::MayBeAhead) };
-        }
-        if self.has_unchecked_writes(checked, &entries) {
-            return Unmarked { entries, score: 0, doubt: Some(Doubt::MayBeBehind) };
-        }
-        let has_kept_keys = flushes.has_suspects() && !flushes.is_urgent() && !may_have_expired_early;
-        // A flush that has taken only the marker is better than a marker so old that no replay reaches it.
-        let score = if has_kept_keys { had_dropped.max(1) } else { 1 };
-        // Only a flush or an eviction takes the marker from a running datastore.
-        let is_from_save = flushes.has_counted_none() && !self.state.eviction.evicts_marker();
-        Unmarked { entries, score, doubt: is_from_save.then_some(Doubt::MayBeBehind) }
-    }
-
-    /// Returns true if no reply has confirmed some writes of other replicas among these entries. After a restart the entries
-    /// are all those of the files, and the datastore may have been down or have refused the last ones.
-    fn has_unchecked_writes(&self, checked: &Vector, entries: &Vector) -> bool {
-        let earlier = &self.state.phase.survey().unmarked;
-        // The first connection that has found no marker has reset the position.
-        if earlier.entries == *entries {
-            return earlier.score == 0;
-        }
-        let own = self.state.election.origin();
-        let is_own = |entry: &Entry| {
-            [own, self.state.stream.origin()].contains(&entry.origin) || entry.term().is_some_and(|term| term.1 == own)
-        };
-        self.state.log.between(checked, entries).any(|entry| !entry.effects.is_empty() && !is_own(entry))
     }
 
     /// Returns why no replay can bring a datastore with this marker up to date. `before` leaves out an unlogged own entry.
@@ -335,14 +291,13 @@ impl Replica {
         if is_unlogged {
             before.set(stream, applied.get(stream) - 1);
         }
-        if let Some(cause) = self.diagnose(marker, &before, cx) {
-            if self.reload == Reload::Done {
-                self.forget_checkpoint();
-            }
-            self.require_full_resync(cause, cx);
-            if cause == ResyncCause::UnloggedWrites {
-                self.renew_incarnation(cx);
-            }
+        let trouble = self.diagnose(marker, &before, cx);
+        if trouble.is_some() && self.reload == Reload::Done {
+            self.forget_checkpoint();
+        }
+        self.recover(trouble, cx);
+        if trouble == Some(ResyncCause::UnloggedWrites) {
+            self.renew_incarnation(cx);
         }
         if self.wants_reload() {
             return;

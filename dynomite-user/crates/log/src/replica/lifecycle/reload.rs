@@ -3,7 +3,6 @@
 //! The replica asks for the reload, and `writer::checkpoints` orders it for all shards. On the next connection `recovery` finds the
 //! checkpoint's marker, `search` names the keys to revive, and the entries from the files follow.
 
-use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::model::checkpoint::Reloads;
 use crate::model::trouble::Trouble;
@@ -23,16 +22,11 @@ pub enum Reload {
 }
 
 impl Replica {
-    /// Returns true if a reload is the remedy for this cause, and has asked for one.
-    pub fn reloads_for(&mut self, why: ResyncCause, cx: &mut Context) -> bool {
-        let is_remedy = why.spares_log() && self.checkpoints.has_one() && Rule::Reload.holds();
-        if is_remedy {
-            // The files keep the finding for the next process. A batch in progress may write a marker that is one copy ahead.
-            self.state.identity.invalidate_markers();
-            self.state.identity.invalidate_markers();
-            self.ask_for_reload(why.text(), cx);
-        }
-        is_remedy
+    pub fn reload_for(&mut self, why: ResyncCause, cx: &mut Context) {
+        // The files keep the finding for the next process. A batch in progress may write a marker that is one copy ahead.
+        self.state.identity.invalidate_markers();
+        self.state.identity.invalidate_markers();
+        self.ask_for_reload(why.text(), cx);
     }
 
     pub fn ask_for_reload(&mut self, why: &str, cx: &mut Context) {
@@ -66,7 +60,7 @@ impl Replica {
 
     /// The datastore has the checkpoint's keys now, and none of the flushes or copies since then.
     pub fn on_reloaded(&mut self, cx: &mut Context) {
-        self.audit = Default::default();
+        self.flushes = Default::default();
         self.streams.add_known(self.state.log.logged());
         // Such a key may have got a copy whose image is not logged yet.
         let differing = self.repair.queue.iter().filter(|(_, repair)| repair.trouble() == Trouble::Differs);

@@ -112,7 +112,7 @@ impl Replica {
                 && own_replacements(entry, view).any(|one| has_passed(one.found.deadline))
         };
         self.checkpoints.has_one()
-            && !self.has_current_leader(view)
+            && !self.state.has_current_leader(view)
             && self.state.election.proposed().iter().any(is_missed)
     }
 

@@ -1,15 +1,12 @@
-//! Finds the source for a datastore that needs keys, by the rule of `identity`. The datastore itself may turn out to be the source.
+//! Collects the facts about a datastore that needs keys, and carries out what `model::recovery` decides.
 //!
-//! If no replica is complete, the replicas wait until all are up. The one with the most entries, or else with the most keys, then
-//! becomes the source. A history that includes all others has the most entries. If a datastore lacks entries that the log has
-//! dropped, only its dropped entries count. A cache at `dc_one` waits only for a while.
+//! If no replica is complete, the replicas wait until all are up. The one with the most entries, or else with the most keys, is then
+//! the furthest. A history that includes all others has the most entries. A cache at `dc_one` waits only for a while.
 //!
 //! Empty replicas begin a cluster without a late one. Until the first write, its keys still become those of the cluster.
 //! A node with several shards is late for all of them if it is for one: the marker of one shard disowns the keys of the others.
 
 use std::time::Duration;
-
-use dynomite_base::Moment;
 
 use super::recovery::report_repeated_flush;
 use crate::base::rules::{Rule, invariant};
@@ -17,11 +14,13 @@ use crate::context::Context;
 use crate::model::checkpoint::Reloads;
 use crate::model::marker::Marker;
 use crate::model::position::{GENERATION, NodeId, Origin, Vector};
+use crate::model::recovery::{Action, Facts, Keys, Kind, Others, OwnLog, decide};
+use crate::repair::losses::{Finding, find_damage, find_gap};
 use crate::repair::queue::Exit;
 use crate::replica::Replica;
 use crate::replica::cache::expects_direct_flushes;
-use crate::state::phase::{Doubt, SUPPLY_TIME, Stage};
-use crate::state::standing::{Standing, score};
+use crate::state::phase::{SUPPLY_TIME, Stage};
+use crate::state::standing::score;
 use crate::state::witnesses::unheard_neighbours;
 use crate::storage::record::Record;
 use crate::transport::message::ReplicaReport;
@@ -34,132 +33,120 @@ const FOREIGN_PERIOD: Duration = Duration::from_secs(1);
 /// replicas that each go by an older report of the other one would both become the source.
 const BEST_TIME: Duration = HEARD_FOR;
 
+/// The terms on which a datastore may become the source.
+#[derive(Default)]
+struct Lead {
+    /// It must have been the furthest one for so long.
+    wait: Duration,
+    unheard: Vec<NodeId>,
+    /// Some replica has had the shard's keys or entries.
+    has_history: bool,
+    is_new: bool,
+    loss: Option<Finding>,
+}
+
 impl Replica {
+    pub(super) fn facts(&self, log: OwnLog, keys: Keys, others: Others, view: &View) -> Facts {
+        let kind = match self.state.eviction.evicts_marker() {
+            _ if view.settings.has_memcached() => Kind::Memcached,
+            true => Kind::Cache,
+            false => Kind::Store,
+        };
+        Facts { log, keys, others, kind, is_resolved: self.state.phase.is_resolved() }
+    }
+
     pub fn find_source(&mut self, cx: &mut Context) {
+        let (has_sources, source) = (cx.sources().next().is_some(), self.usable_source(cx));
+        let seeking = self.state.phase.seeking_mut();
+        let best_since = seeking.and_then(|one| one.is_best_since.take()).unwrap_or(cx.now);
+        let keys = self.examine_keys(source.is_some(), cx);
+        let lead = if has_sources { self.lead_over_sources(keys, cx) } else { self.lead_without_source(cx) };
+        let others = match &lead {
+            _ if source.is_some() => Others::HaveSource,
+            Some(Lead { is_new: true, loss: None, .. }) => Others::New,
+            Some(lead) if !has_sources => Others::Behind { loses: lead.loss.is_some() },
+            _ => Others::Unsettled,
+        };
+        let action = decide(self.facts(OwnLog::Useless, keys, others, cx));
+        match action {
+            Action::AwaitImport => {
+                self.state.phase.enter(Stage::Foreign);
+                cx.out.closes_datastore |= cx.now.since(self.state.phase.survey().since) >= FOREIGN_PERIOD;
+                return;
+            }
+            Action::AwaitResolve if has_sources => {
+                return self.state.phase.set_aside(self.state.phase.survey().applied(), cx);
+            }
+            Action::Wait if has_sources && matches!(self.state.phase.stage(), Stage::SetAside(_)) => return,
+            _ => _ = self.state.phase.go_on_seeking(has_sources && action != Action::Rebuild && source.is_some(), cx),
+        }
+        if let Some(source) = source.filter(|_| action == Action::Rebuild) {
+            return self.rebuild_from(source, cx);
+        }
+        // While the connection closes, the survey may still have a marker that the datastore has lost.
+        let lead =
+            lead.filter(|lead| !cx.out.closes_datastore && self.state.phase.go_on_as_best(best_since, cx) >= lead.wait);
+        self.state.phase.await_operator(lead.is_some() && action == Action::AwaitResolve);
+        let goes_on = matches!(action, Action::Found | Action::BecomeSource | Action::Empty);
+        if let Some(lead) = lead.filter(|_| goes_on && !self.session.is_busy()) {
+            self.go_on_from_datastore(action, keys, lead, cx);
+        }
+    }
+
+    /// Returns a whole replica, and the entries that it has applied. A comparison with it needs a log that has everything of the
+    /// datastore's history that any other log has.
+    fn usable_source(&self, view: &View) -> Option<(NodeId, Vector)> {
+        let (logged, mut available) = (self.state.log.logged(), Vector::default());
+        view.reachable().for_each(|(_, report)| available.join(&report.logged));
+        available.meet(&self.state.phase.survey().marker.as_ref().map_or_default(Marker::reached));
+        let is_usable = |report: &ReplicaReport| {
+            report.applied.includes(self.state.log.floor())
+                && logged.includes(&report.floor)
+                && logged.includes(&available)
+        };
+        let usable = view.sources().filter(|(_, report)| is_usable(report));
+        usable
+            .min_by_key(|(_, report)| report.history.ahead_until)
+            .map(|(one, report)| (one.id, report.applied.clone()))
+    }
+
+    fn examine_keys(&mut self, has_source: bool, cx: &Context) -> Keys {
         let has_sources = cx.sources().next().is_some();
         let (is_late, has_marker) = (self.state.is_late(cx), self.state.phase.survey().marker.is_some());
-        let best_since =
-            self.state.phase.seeking_mut().and_then(|seeking| seeking.is_best_since.take()).unwrap_or(cx.now);
         self.state.identity.keep_plain_keys(false);
-        // With a marker the keys are those of a rebuild.
-        // The items of a cache are not worth an operator's decision.
+        // With a marker the keys are those of a rebuild. The items of a cache are not worth an operator's decision.
         let gives_way = cx.settings.has_memcached() && has_sources && (is_late || !cx.settings.adopts_keys);
         if is_late && has_marker || gives_way {
             self.state.identity.disown_keys();
         }
         let may_give_keys = cx.settings.adopts_keys && !is_late && !cx.has_late_keys;
         if has_sources && self.state.may_be_adopted(cx) {
-            self.adopt_if_due(best_since, cx);
+            Keys::Adoptable
         } else if self.state.identity.has_own_keys() && !has_marker && !may_give_keys {
-            self.state.phase.enter(Stage::Foreign);
-            cx.out.closes_datastore |= cx.now.since(self.state.phase.survey().since) >= FOREIGN_PERIOD;
-        } else if has_sources {
-            self.compare_with_sources(best_since, cx);
+            Keys::Foreign
+        } else if has_source {
+            self.state.judge(cx)
         } else {
-            self.state.phase.go_on_seeking(false, cx);
-            self.begin_if_best(best_since, cx);
+            Keys::Logged
         }
     }
 
-    fn compare_with_sources(&mut self, best_since: Moment, cx: &mut Context) {
-        let (logged, mut available) = (self.state.log.logged(), Vector::default());
-        cx.reachable().for_each(|(_, report)| available.join(&report.logged));
-        available.meet(&self.state.phase.survey().marker.as_ref().map_or_default(Marker::reached));
-        // The comparison needs a log that has everything of the datastore's history that any other log has.
-        let is_usable = |report: &ReplicaReport| {
-            report.applied.includes(self.state.log.floor())
-                && logged.includes(&report.floor)
-                && logged.includes(&available)
-        };
-        let usable = cx.sources().filter(|(_, report)| is_usable(report));
-        let source = usable.min_by_key(|(_, report)| report.history.ahead_until);
-        let source = source.map(|(one, report)| (one.id, report.applied.clone()));
-        let Some((source, applied)) = source else {
-            if !matches!(self.state.phase.stage(), Stage::Seeking(_) | Stage::SetAside(_)) {
-                self.state.phase.enter(Stage::seeking());
-            }
-            return;
-        };
-        let standing = self.state.judge(cx);
-        let loses_entry = matches!(standing, Standing::LosesLastEntry);
-        let unlogged = match standing {
-            Standing::Included | Standing::LosesLastEntry => None,
-            Standing::Mergeable(unlogged) => Some(unlogged),
-            Standing::Ahead => {
-                if self.is_due_to_prevail(best_since, cx) {
-                    tracing::warn!("this datastore has writes that no other replica has, so they are rebuilt from it");
-                    self.become_source(Vector::default(), Vec::new(), cx);
-                }
-                return;
-            }
-            Standing::Diverged(_) if cx.settings.has_memcached() => {
-                if self.is_due_to_prevail(best_since, cx) {
-                    tracing::warn!(
-                        "the writes of this memcached and of the others cannot be merged, so a shard is emptied"
-                    );
-                    self.forget_stale_keys();
-                    self.become_source(self.state.log.logged().clone(), Vec::new(), cx);
-                    self.flush_in_doubt(cx);
-                }
-                return;
-            }
-            Standing::Diverged(history) => {
-                let (marker, log) = (&self.state.phase.survey().marker, &self.state.log);
-                tracing::trace!("{marker:?} does not fit a log from {:?} to {:?}", log.floor(), log.logged());
-                return self.state.phase.set_aside(history, cx);
-            }
-        };
-        self.state.phase.go_on_seeking(false, cx);
-        if cx.members.is_owner(cx.id) && !expects_direct_flushes(cx) {
-            self.state.identity.keep_plain_keys(self.state.may_have_plain_keys(cx));
-            let has_deleted_keys = unlogged.is_none()
-                && self.state.phase.claim().is_some()
-                && self.audit.has_far_more_keys_than(source, cx);
-            self.begin_rebuild(source, applied, unlogged, cx);
-            if has_deleted_keys && self.state.phase.is_rebuilding() {
-                report_repeated_flush(cx);
-            }
+    /// Returns `None` while the datastore must not replace those of whole replicas.
+    fn lead_over_sources(&self, keys: Keys, view: &View) -> Option<Lead> {
+        // A write that overtakes an adoption is applied to the adopted keys.
+        let has_all_entries = view.reachable().all(|(_, report)| self.state.log.logged().includes(&report.logged));
+        if self.state.phase.is_resolved() {
+            return Some(Lead::default());
         }
-        if loses_entry && self.state.phase.is_rebuilding() {
-            #[cfg(feature = "testing")]
-            crate::base::coverage::COVERAGE.with_borrow_mut(|coverage| {
-                coverage.given_up.extend(self.state.phase.survey().marker.as_ref().map(Marker::encode));
-            });
-            self.repair.losses.report_loss(
-                1,
-                "only this datastore had them, and it has missed more than the other logs hold",
-                cx,
-            );
-        }
-    }
-
-    /// A write that overtakes this step is applied to the adopted keys.
-    fn adopt_if_due(&mut self, best_since: Moment, cx: &mut Context) {
-        let has_all_entries = cx.reachable().all(|(_, report)| self.state.log.logged().includes(&report.logged));
-        if self.is_due_to_prevail(best_since, cx) && has_all_entries {
-            let keys = self.state.phase.survey().keys;
-            tracing::warn!("the cluster has taken no write, so it adopts the {keys} keys of this datastore");
-            self.become_source(Vector::default(), Vec::new(), cx);
-        }
-    }
-
-    /// The datastore has writes that no log has. Returns true if it must become the source now.
-    fn is_due_to_prevail(&mut self, best_since: Moment, view: &View) -> bool {
-        self.state.phase.go_on_seeking(true, view);
         // A replica that has just returned may have the entries as proposals, which its election commits.
-        self.state.is_furthest_ahead(view)
-            && self.state.phase.go_on_as_best(best_since, view) >= view.extended(SUPPLY_TIME)
-            && !self.session.is_busy()
+        let lead = Lead { wait: view.extended(SUPPLY_TIME), ..Lead::default() };
+        (self.state.is_furthest_ahead(view) && (keys != Keys::Adoptable || has_all_entries)).then_some(lead)
     }
 
-    /// No replica is complete. This one begins a cluster, or becomes the source because no other one has better data.
-    fn begin_if_best(&mut self, best_since: Moment, cx: &mut Context) {
+    /// No replica is complete. Returns `None` if another one may have better data.
+    fn lead_without_source(&self, cx: &mut Context) -> Option<Lead> {
         if !cx.members.is_replica(cx.id) {
-            return;
-        }
-        // The marker of a flushed datastore still names all entries.
-        if self.audit.is_outnumbered(cx) {
-            self.state.phase.on_shortfall();
+            return None;
         }
         let score_of = |id| match id == cx.id {
             true => score(self.state.phase.content(self.state.log.floor())),
@@ -169,6 +156,7 @@ impl Replica {
         // A new cluster applies its whole log, which would undo a direct flush.
         let is_new = !expects_direct_flushes(cx)
             && self.state.log.floor().is_empty()
+            && self.state.phase.survey().applied().is_empty()
             && scores.iter().all(|(score, _)| score.is_none_or(|score| score == (0, 0)));
         let is_first_heard = scores.iter().find(|(score, _)| score.is_some()).is_some_and(|(_, id)| *id == cx.id);
         // A node that is not heard counts as new after a while, unless it is known to have had the log.
@@ -202,37 +190,71 @@ impl Replica {
         } else {
             None
         };
-        let Some(wait) = wait else { return };
-        // While the connection closes, the survey may still have a marker that the datastore has lost.
-        if cx.out.closes_datastore || self.state.phase.go_on_as_best(best_since, cx) < wait || self.session.is_busy() {
+        let wait = wait?;
+        let gap = if is_new { None } else { find_gap(&self.state, cx) };
+        let loss = gap.or_else(|| find_damage(&self.report(cx), cx)).filter(|_| !cx.settings.has_memcached());
+        Some(Lead { wait, unheard, has_history, is_new, loss })
+    }
+
+    fn rebuild_from(&mut self, (source, applied): (NodeId, Vector), cx: &mut Context) {
+        if !cx.members.is_owner(cx.id) || expects_direct_flushes(cx) {
             return;
         }
-        tracing::debug!(
-            "becomes the source by the entries and keys of the replicas: {:?}",
-            scores.iter().map(|(score, id)| (cx.ring.name(*id).to_string(), score)).collect::<Vec<_>>()
-        );
-        if !is_new && !unheard.is_empty() && self.state.has_only_lost_log() {
-            tracing::warn!("no complete replica is reachable, so this node goes on with the items of its memcached");
-            return self.become_source(Vector::default(), unheard, cx);
+        // A process sends an entry before it replies, so no client has learned of the last one, unless the node was cut off.
+        let lost = self.state.unlogged(cx).beyond(self.state.log.logged()).saturating_sub(1);
+        let has_deleted_keys = self.state.phase.claim().is_some() && self.has_far_more_keys_than(source, cx);
+        self.state.identity.keep_plain_keys(self.state.may_have_plain_keys());
+        self.begin_rebuild(source, applied, cx);
+        if !self.state.phase.is_rebuilding() {
+            return;
         }
-        if cx.settings.has_memcached() && !is_new && has_history {
-            tracing::warn!("no replica is complete, so the items of a shard are deleted, because they may be outdated");
+        if lost > 0 {
+            #[cfg(feature = "testing")]
+            crate::base::coverage::COVERAGE.with_borrow_mut(|coverage| coverage.has_discarded_entries = true);
+            self.repair.losses.report_loss(lost, "only this datastore had them, and its log is lost", cx);
+        } else if has_deleted_keys {
+            report_repeated_flush(cx);
+        }
+    }
+
+    /// Returns true if a rebuild from this source deletes most keys of this datastore, and more than a few.
+    fn has_far_more_keys_than(&self, source: NodeId, view: &View) -> bool {
+        let own = self.flushes.keys().total();
+        // A source that has not reached its datastore since its start reports no keys.
+        let has_fewer = |report: &ReplicaReport| own >= 10 && report.history.keys.total() < own / 2;
+        view.peers.follows_log(source, view.now) && view.peers.last_report(source).is_some_and(has_fewer)
+    }
+
+    fn go_on_from_datastore(&mut self, action: Action, keys: Keys, lead: Lead, cx: &mut Context) {
+        let (Lead { unheard, has_history, is_new, loss, .. }, survey) = (lead, self.state.phase.survey());
+        let mut given_up = Vector::default();
+        // A replay onto keys without a position could repeat writes.
+        if survey.unmarked.is_some() && keys != Keys::Adoptable {
+            cx.reachable().for_each(|(_, report)| given_up.join(&report.logged));
+        }
+        if survey.unmarked.is_some() && keys != Keys::Adoptable || keys == Keys::Diverged {
+            given_up.join(self.state.log.logged());
+        }
+        let is_intact = !unheard.is_empty() && self.state.has_only_lost_log() || keys == Keys::Ahead;
+        let empties = action == Action::Empty && (has_history || keys == Keys::Diverged) && !is_intact;
+        if empties {
+            tracing::warn!(
+                "no replica has all writes, so the items of a shard are deleted, because they may be outdated"
+            );
             self.forget_stale_keys();
-            self.become_source(Vector::default(), unheard, cx);
-            return self.flush_in_doubt(cx);
+        } else if !is_new {
+            tracing::warn!("the other replicas are rebuilt from the {} keys of this datastore", survey.keys);
         }
-        self.repair.losses.report_damage(&self.report(cx), cx);
+        if let Some((entries, why)) = loss {
+            self.repair.losses.report_loss(entries, why, cx);
+        }
         if is_new {
-            self.found(unheard, cx);
+            self.found(unheard, cx)
         } else {
-            let keys = self.state.phase.survey().keys;
-            tracing::warn!("no replica is complete, so the others are rebuilt from the {keys} keys of this datastore");
-            self.repair.losses.report_gap(&self.state, cx);
-            let skipped = match self.state.phase.survey().unmarked.doubt {
-                Some(Doubt::MayBeAhead) => self.state.log.logged().clone(),
-                Some(Doubt::MayBeBehind) | None => Vector::default(),
-            };
-            self.become_source(skipped, unheard, cx);
+            self.become_source(given_up, unheard, cx)
+        }
+        if empties {
+            self.flush_in_doubt(cx);
         }
     }
 
@@ -240,10 +262,8 @@ impl Replica {
     fn become_source(&mut self, given_up: Vector, unheard: Vec<NodeId>, cx: &mut Context) {
         invariant!(self.state.phase.is_without_source(), "a datastore that is being rebuilt is no source");
         let survey = self.state.phase.survey();
-        let (mut had, executed) = match &survey.marker {
-            Some(marker) => (marker.applied.clone(), marker.executed),
-            None => (survey.unmarked.entries.clone(), self.state.speculation.executed()),
-        };
+        let mut had = survey.applied();
+        let executed = survey.marker.as_ref().map_or(self.state.speculation.executed(), |marker| marker.executed);
         // A former leader's datastore also has its last decisions, which other logs would deliver again.
         if let Some(last) = executed {
             let is_void =
@@ -273,7 +293,6 @@ impl Replica {
         }
         self.state.applied.join(&floor);
         self.state.applied.join(&had);
-        self.state.identity.set_unlogged(None);
         cx.calls.on_void_kept(None, cx.now);
         self.found(unheard, cx);
     }
@@ -288,8 +307,7 @@ impl Replica {
             );
         }
         self.forget_stale_keys();
-        // The other replicas get these keys, so none can show what a flush has deleted.
-        self.audit.flushes.forget_suspects();
+        self.flushes.forget();
         self.repair.queue.retain(|_| false, Exit::Founded, &mut cx.out.records);
         self.become_whole(cx);
     }
@@ -317,15 +335,12 @@ impl Replica {
         let set_aside = cx.reachable().filter_map(|(_, report)| report.history.set_aside.as_ref());
         let mut given_up = Vector::default();
         set_aside.chain(self.rivals.lasting(cx).map(|(_, report)| &report.logged)).for_each(|one| given_up.join(one));
-        let is_set_aside = matches!(self.state.phase.stage(), Stage::SetAside(_));
-        let supersedes = !given_up.is_empty() && (is_set_aside || self.state.phase.is_whole());
+        let is_awaited = self.state.phase.resolve();
+        let supersedes = !given_up.is_empty() && (is_awaited || self.state.phase.is_whole());
         if supersedes {
             self.state.identity.supersede(&given_up);
             cx.record(&Record::Parent(self.state.identity.parent().clone()));
         }
-        if is_set_aside {
-            self.become_source(self.state.log.logged().clone(), Vec::new(), cx);
-        }
-        is_set_aside || supersedes
+        is_awaited || supersedes
     }
 }

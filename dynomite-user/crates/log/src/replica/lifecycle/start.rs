@@ -51,8 +51,9 @@ impl Replica {
         let (is_new, is_complete) = (state.is_none(), state.as_ref().is_some_and(is_complete));
         // A merged shard is not whole before it has read its marker.
         let continues = state.as_ref().is_some_and(|state| state.is_whole || !recovered.ancestors.is_empty());
-        let checkpoint = cx.checkpoint.as_ref().filter(|_| continues && !recovered.is_copy);
-        let checkpoints = Checkpoints::new(checkpoint.and_then(|manifest| manifest.start_of(&cx.tokens)));
+        let checkpoint = cx.checkpoint.as_ref().filter(|_| continues);
+        let checkpoints =
+            Checkpoints::new(checkpoint.and_then(|manifest| manifest.start_of(&cx.tokens)), recovered.is_copy);
         let State { origin, voted, base, floor, is_whole, .. } = state.unwrap_or_default();
         let is_own = |key: &Bytes| !is_first || key == FUNCTIONS || cx.is_in_range(key);
         let queue = Queue::recover(dirty.into_iter().filter(|(key, _)| is_own(key)), recovered.stale, cx.now);
@@ -76,7 +77,7 @@ impl Replica {
             ),
             delivery: Delivery::recover(delivered),
             holds_entries: false,
-            audit: Default::default(),
+            flushes: Default::default(),
             rivals: Default::default(),
             retirement: Default::default(),
             streams: Default::default(),

@@ -27,10 +27,10 @@ use crate::model::effect::{ABSENT, FUNCTIONS, Value, integer, move_into, name_in
 use crate::repair::key::Cause;
 use crate::repair::queue::Queue;
 use crate::replica::apply::flush::flushed_by;
-use crate::replica::audit::Audit;
 use crate::replica::batches::flight::Flight;
 use crate::replica::execute::Executor;
 use crate::replica::execute::job::{Job, Running};
+use crate::replica::flushes::Flushes;
 use crate::state::ReplicaState;
 use crate::transport::view::View;
 
@@ -90,7 +90,7 @@ impl Executor {
     pub fn plan_call(
         &mut self,
         state: &ReplicaState,
-        audit: &Audit,
+        flushes: &Flushes,
         queue: &Queue,
         job: Job,
         flight: &mut Flight,
@@ -116,7 +116,7 @@ impl Executor {
         }
         flight.has_writes |= call.has_writes && flight.write_error.is_none();
         flight.batch.select(call.database());
-        if audit.plan_size(&state.phase, &call, flight, cx) {
+        if flushes.plan_size(&call, flight, cx) {
             requests.push(Planned::Ignored(1));
         }
         if call.has_scripts && flight.write_error.is_none() && flight.scripts.replace(call.database()).is_none() {

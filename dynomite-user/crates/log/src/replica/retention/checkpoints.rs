@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use dynomite_base::Moment;
 
+use crate::base::rules::Rule;
 use crate::context::Context;
 use crate::model::checkpoint::{Saving, Start};
 use crate::model::position::Vector;
 use crate::model::version::Version;
+use crate::repair::resync::ResyncCause;
 use crate::replica::Replica;
 use crate::state::phase::Stop;
 use crate::transport::peers::REPORT_PERIOD;
@@ -26,6 +28,8 @@ const REPORTS_TIME: Duration = REPORT_PERIOD.saturating_mul(2);
 pub struct Checkpoints {
     /// `None`: the node's checkpoint does not count for this replica.
     pub kept: Option<Start>,
+    /// The files are a copy, or a sync has failed. So a datastore that is ahead of them may have acknowledged writes.
+    is_of_copy: bool,
     next: Option<Candidate>,
 }
 
@@ -40,8 +44,13 @@ struct Candidate {
 }
 
 impl Checkpoints {
-    pub fn new(kept: Option<Start>) -> Checkpoints {
-        Checkpoints { kept, next: None }
+    pub fn new(kept: Option<Start>, is_of_copy: bool) -> Checkpoints {
+        Checkpoints { kept, is_of_copy, next: None }
+    }
+
+    /// Returns true if a reload is the remedy for this cause.
+    pub fn mend(&self, why: ResyncCause) -> bool {
+        self.has_one() && why.spares_log() && !(self.is_of_copy && why == ResyncCause::LostTail) && Rule::Reload.holds()
     }
 
     pub fn has_one(&self) -> bool {
@@ -77,7 +86,7 @@ impl Replica {
 
     /// Returns the position from which a reload needs the files. Before the first checkpoint it needs all of them.
     pub fn checkpoint_floor(&self, view: &View) -> Option<Vector> {
-        let Checkpoints { kept, next } = &self.checkpoints;
+        let Checkpoints { kept, next, .. } = &self.checkpoints;
         let floor = kept.as_ref().map(|start| start.floor.clone());
         let floor = floor.or(self.saving(view).awaits_first.then(Vector::default));
         floor.or_else(|| next.as_ref().map(|next| next.start.floor.clone()))
@@ -103,7 +112,7 @@ impl Replica {
             && !self.wants_reload()
             && !self.repair.queue.has_tainted()
             && self.repair.queue.stale().is_empty()
-            && !self.audit.flushes.has_suspects()
+            && !self.flushes.is_found()
             && !view.clocks.is_wrong()
             && view.clocks.ahead_until() == 0
     }
@@ -124,7 +133,7 @@ impl Replica {
 
     pub fn on_checkpoint_taken(&mut self, view: &View) {
         self.checkpoints.next.iter_mut().for_each(|next| next.taken_at = Some(view.now));
-        self.audit.count_soon(view.now);
+        self.flushes.count_soon(view.now);
     }
 
     /// Drops a candidate that may have wrong keys, and finds the target of any other.
@@ -134,7 +143,8 @@ impl Replica {
             return self.drop_candidate();
         }
         // The count shows a flush by another client, and follows the batch that was in progress at the end of the file.
-        let has_counted = self.audit.has_counted(self.session.flight(), view.now);
+        let is_counting = self.session.flight().is_some_and(|flight| flight.flush_check.info_at.is_some());
+        let has_counted = !is_counting && !self.flushes.is_count_due(view.now);
         if let Some(next) = &mut self.checkpoints.next
             && taken_at.is_some_and(|at| view.now.since(at) >= REPORTS_TIME)
             && (has_counted || next.target.is_some())

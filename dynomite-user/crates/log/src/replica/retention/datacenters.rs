@@ -8,7 +8,7 @@ use crate::model::position::{NodeId, Vector};
 use crate::replica::Replica;
 use crate::transport::view::View;
 
-/// For each replica of another datacenter, its entries when this datastore last had all of them. No entry that it makes later is
+/// For each replica of another datacenter, its synced entries when this datastore last had all of its entries. No entry that it makes later is
 /// concurrent with those.
 #[derive(Clone, Default)]
 pub struct Levels(BTreeMap<NodeId, Vector>);
@@ -17,8 +17,8 @@ impl Replica {
     /// Returns the position from which another datacenter may need the files. Half of its replicas speak for it, because each of
     /// its majorities has one of them.
     pub fn remote_floor(&mut self, view: &View) -> Option<Vector> {
-        let is_store = view.settings.takes_checkpoints && !self.state.eviction.evicts_marker();
-        if !is_store || view.ring.datacenters() == 1 || !self.state.phase.is_whole() || !Rule::Datacenters.holds() {
+        let has_others = self.state.is_store(view) && view.ring.datacenters() > 1;
+        if !has_others || !self.state.phase.is_whole() || !Rule::Datacenters.holds() {
             return None;
         }
         let remote = || view.others().filter(|member| member.datacenter != view.members.datacenter);
@@ -27,7 +27,7 @@ impl Replica {
             if let Some(report) =
                 view.peers.last_report(member.id).filter(|one| self.state.applied.includes(&one.logged))
             {
-                self.levels.0.entry(member.id).or_default().clone_from(&report.logged);
+                self.levels.0.entry(member.id).or_default().clone_from(report.durable());
             }
         }
         // A datacenter that has never had the shard has no write to merge.

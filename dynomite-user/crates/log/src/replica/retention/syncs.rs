@@ -1,7 +1,8 @@
 //! Asks for the syncs of a replica's files. One sync runs at a time, and the next one takes all records that have come
 //! meanwhile. That is the group commit, and it needs no timer.
 //!
-//! Votes, decisions and the entries for which a client waits get a sync at once, and all other records within a second.
+//! Votes, decisions and the entries for which a client waits get a sync at once, and all other records within a second, or
+//! when they are many. The other replicas keep an entry in memory until then.
 
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use crate::storage::record::{MARKS_AS_PROOF, Record};
 use crate::transport::view::View;
 
 const PERIOD: Duration = Duration::from_secs(1);
+const UNSYNCED_BYTES_MAX: usize = 2 << 20;
 /// A replica whose sync takes so long leaves the lead to another one.
 const SLOW: Duration = Duration::from_millis(500);
 
@@ -28,6 +30,8 @@ pub struct Syncs {
     /// The start and the length of the last sync.
     began_at: Moment,
     took: Duration,
+    /// `Store::bytes_appended` at its start.
+    appended: usize,
     /// The number of `Record::Sync` behind the last frame with other records.
     marks: usize,
     /// The entries for which a client waits.
@@ -105,6 +109,7 @@ impl Replica {
         if syncs.running.is_none()
             && (self.state.election.awaits_sync(log)
                 || syncs.awaited.iter().any(is_awaited)
+                || log.bytes_appended().wrapping_sub(syncs.appended) > UNSYNCED_BYTES_MAX.min(cx.bytes_max / 8)
                 || syncs.marks < MARKS_AS_PROOF && cx.now.since(syncs.began_at) >= PERIOD)
         {
             cx.record(&Record::Sync);
@@ -112,6 +117,7 @@ impl Replica {
             let (ticket, promise) = (cx.last_ticket, self.state.election.promise(log));
             syncs.running = Some(Running { ticket, promise, logged: log.logged().clone() });
             (syncs.began_at, syncs.marks) = (cx.now, syncs.marks + usize::from(!has_records));
+            syncs.appended = log.bytes_appended();
             cx.out.sync = Some(ticket);
         }
     }

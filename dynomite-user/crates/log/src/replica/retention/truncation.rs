@@ -1,4 +1,4 @@
-//! Drops entries: those that every replica has applied, and those that `reduction` has no other way to get rid of.
+//! Drops entries: those that every replica has applied and synced, and those that `reduction` has no other way to get rid of.
 //!
 //! The latter are entries that this datastore has not applied in time.
 //! They are dropped only if a majority has applied them, so they are part of the data from which other replicas are rebuilt.
@@ -47,6 +47,8 @@ impl Replica {
                 continue;
             };
             everywhere.meet(&report.applied);
+            // A replica needs the entries again that a power failure takes from its files.
+            everywhere.meet(if Rule::SyncedFloor.holds() { report.durable() } else { &report.logged });
             // A datastore that has lost data may get the entries of others again before the concurrent ones of its own replica.
             anywhere.join(&report.logged);
         }

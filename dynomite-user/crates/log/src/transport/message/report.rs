@@ -106,8 +106,8 @@ pub(crate) struct History {
     pub parent: Vector,
     /// The history of a datastore that is set aside.
     pub set_aside: Option<Vector>,
-    /// The replica's own entries that no log has, and whose writes its rebuild keeps.
-    pub merging: Vector,
+    /// No reader uses this field, which keeps the form of the reports.
+    pub reserved: Vector,
     /// The shard sets it for each receiver.
     pub clock: Option<Reading>,
     pub keys: KeyCounts,
