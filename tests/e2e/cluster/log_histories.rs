@@ -16,7 +16,7 @@ fn write(cluster: &Cluster, member: usize, level: &str, prefix: &str, count: usi
 }
 
 #[test]
-fn killed_nodes_that_lose_their_directories_keep_what_a_stopped_one_has_missed() {
+fn killed_nodes_that_lose_their_directories_keep_what_a_stopped_one_has_missed_until_an_operator_decides() {
     let Some(mut cluster) = start(Shape::log(1, 3, 1)) else { return };
     write(&cluster, 0, "dc_quorum", "old", 20);
     cluster.until_equal();
@@ -26,6 +26,10 @@ fn killed_nodes_that_lose_their_directories_keep_what_a_stopped_one_has_missed()
     cluster.members.iter().for_each(|member| member.node.lose_state());
     cluster.members.iter_mut().rev().for_each(|member| member.node.launch());
     cluster.members.iter().for_each(|member| until("the node answers", || member.node.try_stat("uptime").is_some()));
+    let host = cluster.members[0].place.host;
+    until("check asks for a decision", || admin(host, "check").1.contains("dynomite admin resolve"));
+    assert_eq!(sizes(&cluster), [70, 70, 20]);
+    until("the node takes the order", || admin(host, "resolve").0 == Some(0));
     cluster.until_led();
     cluster.until_equal();
     assert_eq!(sizes(&cluster), [70; 3]);
@@ -61,13 +65,10 @@ fn check_names_both_sides_of_a_divergence_and_resolve_decides() {
         let (code, report, _) = admin(hosts[0], "check");
         let finding = report.lines().find(|line| line.contains("each have writes")).unwrap_or_default();
         let names_all = hosts.iter().all(|host| finding.contains(&format!("{}:", host.0)));
-        code == Some(1)
-            && names_all
-            && report.contains("dynomite admin resolve")
-            && cluster.members[0].node.stat("has_leader") == 1
-            && cluster.members[2].node.stat("has_leader") == 1
+        code == Some(1) && names_all && report.contains("dynomite admin resolve")
     });
-    write(&cluster, 2, "dc_quorum", "served", 1);
+    assert_eq!(cluster.members[0].node.stat("has_leader"), 0);
+    write(&cluster, 2, "dc_one", "served", 1);
     until("the majority has the write", || sizes(&cluster) == [17, 17, 20]);
     let [own, other] =
         ["diverged_own_entries", "diverged_other_entries"].map(|name| cluster.members[2].node.stat(name));

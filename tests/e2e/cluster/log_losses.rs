@@ -122,7 +122,7 @@ fn the_files_restore_the_writes_since_the_last_save_after_all_processes_have_die
 }
 
 #[test]
-fn lost_writes_are_a_problem_until_a_restore_or_an_acceptance() {
+fn lost_writes_need_a_decision_and_are_a_problem_until_a_restore_or_an_acceptance() {
     let Some(mut cluster) = start_with_quorum(Shape::log(1, 3, 1).without_checkpoints()) else { return };
     let (directory, file) = (tempfile::tempdir().unwrap(), cluster.members[0].node.write_configuration());
     let (path, host) = (directory.path().display(), cluster.members[1].place.host);
@@ -137,6 +137,13 @@ fn lost_writes_are_a_problem_until_a_restore_or_an_acceptance() {
     for (answer, size) in [(format!("restore {path} --server {server} --yes"), 20), ("admin accept-loss".into(), 0)] {
         until_dropped(&cluster);
         restart_datastores(&mut cluster);
+        let mut waiting = None;
+        until("a node waits for a decision", || {
+            waiting = cluster.members.iter().find(|member| member.node.stat("diverged") == 1);
+            waiting.is_some() && admin(host, "check").1.contains("no replica of a shard has all writes")
+        });
+        assert!(cluster.client(0).ask("GET k0").is_error());
+        assert_eq!(admin(waiting.unwrap().place.host, "resolve").0, Some(0));
         until("the loss is the only problem", || {
             let (code, report, _) = admin(host, "check --json");
             let is_known = all(&cluster, "lost_entries").iter().all(|entries| *entries > Some(0));
@@ -159,7 +166,7 @@ fn an_emptied_cache_is_no_loss() {
     }
     cluster.members.iter().for_each(|member| member.node.process().resume());
     until("an empty datastore becomes the source", || {
-        cluster.members.iter().any(|member| member.node.log().contains("no replica is complete"))
+        cluster.members.iter().any(|member| member.node.log().contains("the other replicas are rebuilt from"))
     });
     until("the cluster is healthy", || admin(cluster.members[0].place.host, "check").0 == Some(0));
     write(&cluster, "k", 5, "2");

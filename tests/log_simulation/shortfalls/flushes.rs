@@ -268,14 +268,14 @@ fn a_flushed_datastore_is_no_source_for_one_that_has_only_lost_its_log() {
 #[test]
 fn a_datastore_that_is_flushed_during_its_rebuild_is_not_ready_without_its_keys() {
     let [right, wrong] = with_and_without(Rule::FlushedRebuild, || {
-        let mut world = cluster(&[1, 1], false);
-        write(&mut world, "k", 20, "");
+        let mut world = cluster(&[2], false);
+        write(&mut world, "k", 200, "");
         world.empty_datastore(1);
         while counts(&mut world)[1] == 0 {
             assert!(world.now < 20_000);
             world.step();
         }
-        assert!(status(&world, 1).is_rebuilding);
+        assert!(counts(&mut world)[1] < 200 && status(&world, 1).is_rebuilding);
         world.flush_datastore(1, Some(0));
         while status(&world, 1).obstacle.is_some() {
             assert!(world.now < 30_000);
@@ -283,5 +283,5 @@ fn a_datastore_that_is_flushed_during_its_rebuild_is_not_ready_without_its_keys(
         }
         counts(&mut world)[1]
     });
-    assert!(right == 20 && wrong < 20, "{right} {wrong}");
+    assert!(right == 200 && wrong < 200, "{right} {wrong}");
 }

@@ -279,7 +279,7 @@ impl Writer {
         has_sources
     }
 
-    /// Lets this node's keys stay, and those of replicas that have diverged from it be replaced. Returns false if there are none.
+    /// Lets this node's keys stay, and those of the other replicas be replaced. Returns false if no replica needs that order.
     pub fn resolve(&mut self) -> bool {
         let mut has_any = false;
         self.each(|Shard { replica, cx, .. }| has_any |= replica.as_mut().is_some_and(|one| one.order_to_prevail(cx)));
@@ -439,6 +439,7 @@ impl Writer {
         status.has_only_first_database =
             self.cx.settings.has_default_databases && self.cx.settings.databases.count == 1;
         status.checkpoint = self.checkpoint_status();
+        status.awaits_resolve = self.replicas().any(|(replica, _)| replica.phase().awaits_operator());
         status.is_needed = self.replicas().any(|(replica, cx)| replica.election().is_needed(cx));
         status.is_drained = !self.cx.is_willing && !status.is_needed && self.is_drained();
         let missing = match (self.cx.is_open, self.partition.has_failed) {

@@ -167,7 +167,7 @@ impl Worker {
             bail!(Impossible(format!("{} is damaged or missing", path.display())));
         }
         self.may_be_replica = true;
-        let mut reload = Reload::prepare(datastore)?;
+        let mut reload = Reload::prepare(datastore, self.databases())?;
         match reload.load(datastore, &listener, &path, &self.is_wanted) {
             Ok(()) => self.reload = Some(reload),
             // The next process may have begun its own reload.

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use dynomite_log::checkpoint::{FAR, Revival};
 use dynomite_protocol::resp::encode;
-use dynomite_protocol::resp::info_fields::value_of;
+use dynomite_protocol::resp::info_fields::{keyspace, value_of};
 use dynomite_protocol::{Database, Databases};
 use dynomite_replication::Conversation;
 
@@ -54,6 +54,8 @@ pub struct Reload {
     secret: String,
     /// The settings that the reload changes, with their values before it.
     settings: Vec<(&'static str, String)>,
+    /// The datastore has keys of the clients.
+    has_keys: bool,
     link: Option<BufReader<TcpStream>>,
     /// The bytes of the commands that have followed the file.
     offset: usize,
@@ -111,12 +113,20 @@ fn read_command(link: &mut impl BufRead) -> io::Result<Vec<String>> {
 }
 
 impl Reload {
-    pub fn prepare(datastore: &mut Conversation) -> anyhow::Result<Reload> {
+    pub fn prepare(datastore: &mut Conversation, databases: Databases) -> anyhow::Result<Reload> {
         let mut settings = Vec::new();
         for name in ["masterauth", "tls-replication", "repl-diskless-load"] {
             settings.extend(setting(datastore, name)?.map(|value| (name, value)));
         }
-        Ok(Reload { secret: format!("{SECRET_START}{}", random_hex::<20>()?), settings, link: None, offset: 0 })
+        let info = datastore.ask(&["INFO", "keyspace"])?;
+        let has_keys = keyspace(&info).any(|(number, keys)| keys > 0 && databases.of_datastore(number).is_some());
+        Ok(Reload {
+            secret: format!("{SECRET_START}{}", random_hex::<20>()?),
+            settings,
+            has_keys,
+            link: None,
+            offset: 0,
+        })
     }
 
     /// Returns when the datastore has the keys of the file.
@@ -131,8 +141,8 @@ impl Reload {
             let value = match (*name, before.as_str()) {
                 ("masterauth", _) => &self.secret,
                 ("tls-replication", "yes") => "no",
-                // An empty datastore then needs no disk of its own.
-                ("repl-diskless-load", "disabled") => "on-empty-db",
+                // The datastore then needs no disk of its own. It holds its old keys meanwhile, which are only those of the node.
+                ("repl-diskless-load", "disabled" | "on-empty-db") if !self.has_keys => "swapdb",
                 _ => continue,
             };
             datastore

@@ -250,7 +250,6 @@ impl Status {
         self.is_relaxed |= shard.is_relaxed;
         self.has_slow_disk |= shard.has_slow_disk;
         self.has_wrong_clock |= shard.has_wrong_clock;
-        self.awaits_resolve |= shard.awaits_resolve;
         self.has_foreign_keys |= shard.has_foreign_keys;
         self.loss = self.loss.joined(shard.loss);
         self.unapplied += shard.unapplied;

@@ -228,7 +228,6 @@ impl Replica {
             is_relaxed: !self.syncs.is_on(),
             has_slow_disk: view.has_slow_disk,
             has_wrong_clock: view.clocks.is_wrong(),
-            awaits_resolve: self.state.phase.awaits_operator(),
             has_foreign_keys: self.state.phase.is_foreign(),
             diverged_from: self.rivals.diverged_from(&self.state.phase, view),
             loss: self.repair.losses.loss(view),

@@ -103,8 +103,9 @@ impl ReplicaState {
             return if view.settings.has_memcached() { Keys::Logged } else { Keys::Diverged };
         }
         let is_own = lost.iter().all(|(origin, _)| marker.author.is_some_and(|author| author.stream == origin));
-        // This replica gives no vote meanwhile, so a leader is that of the earlier voters, and has every quorum write.
-        let is_unconfirmed = is_own || self.shares_history(marker) && self.has_current_leader(view);
+        // A leader that goes on with a stream of this datastore is that of the earlier voters, and has every quorum write.
+        let has_same_voters = marker.applied.get(self.election.base().stream) > 0 && self.has_current_leader(view);
+        let is_unconfirmed = is_own || has_same_voters;
         // The items that such writes have replaced must not return to memcached. No client has learned of a single last entry.
         if is_unconfirmed && (!view.settings.has_memcached() || lost.beyond(self.log.logged()) == 1) {
             Keys::Unconfirmed

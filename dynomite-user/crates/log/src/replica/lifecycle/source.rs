@@ -78,7 +78,7 @@ impl Replica {
                 return self.state.phase.set_aside(self.state.phase.survey().applied(), cx);
             }
             Action::Wait if has_sources && matches!(self.state.phase.stage(), Stage::SetAside(_)) => return,
-            _ => _ = self.state.phase.go_on_seeking(has_sources && action != Action::Rebuild && source.is_some(), cx),
+            _ => _ = self.state.phase.go_on_seeking(source.is_some() && action != Action::Rebuild, cx),
         }
         if let Some(source) = source.filter(|_| action == Action::Rebuild) {
             return self.rebuild_from(source, cx);
@@ -133,11 +133,13 @@ impl Replica {
 
     /// Returns `None` while the datastore must not replace those of whole replicas.
     fn lead_over_sources(&self, keys: Keys, view: &View) -> Option<Lead> {
+        match keys {
+            Keys::Logged | Keys::Unconfirmed | Keys::Foreign => return None,
+            _ if self.state.phase.is_resolved() => return Some(Lead::default()),
+            Keys::Ahead | Keys::Diverged | Keys::Adoptable => {}
+        }
         // A write that overtakes an adoption is applied to the adopted keys.
         let has_all_entries = view.reachable().all(|(_, report)| self.state.log.logged().includes(&report.logged));
-        if self.state.phase.is_resolved() {
-            return Some(Lead::default());
-        }
         // A replica that has just returned may have the entries as proposals, which its election commits.
         let lead = Lead { wait: view.extended(SUPPLY_TIME), ..Lead::default() };
         (self.state.is_furthest_ahead(view) && (keys != Keys::Adoptable || has_all_entries)).then_some(lead)
@@ -229,10 +231,11 @@ impl Replica {
         let (Lead { unheard, has_history, is_new, loss, .. }, survey) = (lead, self.state.phase.survey());
         let mut given_up = Vector::default();
         // A replay onto keys without a position could repeat writes.
-        if survey.unmarked.is_some() && keys != Keys::Adoptable {
+        let has_no_position = survey.unmarked.is_some() && keys != Keys::Adoptable;
+        if has_no_position {
             cx.reachable().for_each(|(_, report)| given_up.join(&report.logged));
         }
-        if survey.unmarked.is_some() && keys != Keys::Adoptable || keys == Keys::Diverged {
+        if has_no_position || keys == Keys::Diverged {
             given_up.join(self.state.log.logged());
         }
         let is_intact = !unheard.is_empty() && self.state.has_only_lost_log() || keys == Keys::Ahead;
@@ -249,9 +252,9 @@ impl Replica {
             self.repair.losses.report_loss(entries, why, cx);
         }
         if is_new {
-            self.found(unheard, cx)
+            self.found(unheard, cx);
         } else {
-            self.become_source(given_up, unheard, cx)
+            self.become_source(given_up, unheard, cx);
         }
         if empties {
             self.flush_in_doubt(cx);
@@ -324,7 +327,7 @@ impl Replica {
         (self.session.is_idle() && is_current && !self.state.phase.is_deleting()).then(|| winner.floor.clone())
     }
 
-    /// An operator wants this replica's keys to stay, and those of diverged replicas replaced. Returns false if there are none.
+    /// An operator wants this replica's keys to stay, and those of the others replaced. Returns false if no replica needs that order.
     ///
     /// A replica that waits for a reload which keeps failing gives up its checkpoint instead.
     pub fn order_to_prevail(&mut self, cx: &mut Context) -> bool {
