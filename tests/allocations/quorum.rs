@@ -18,7 +18,8 @@ type Budget = (&'static str, usize, f64, f64);
 const RELAXED: [Budget; 4] =
     [("GET", 1, 12.0, 2.0), ("SET", 1, 25.0, 8.0), ("GET", 50, 0.8, 1.1), ("SET", 50, 1.4, 0.3)];
 /// With syncs, both followers get each decision at once, and a further message when the leader's disk has it.
-const SYNCED: [Budget; 4] = [RELAXED[0], ("SET", 1, 38.0, 8.0), RELAXED[2], RELAXED[3]];
+/// These budgets are for instant syncs, because slow ones let `PERIODIC` take more off the counts.
+const SYNCED: [Budget; 4] = [RELAXED[0], ("SET", 1, 44.0, 8.0), RELAXED[2], ("SET", 50, 1.55, 0.3)];
 /// The marker's checks, the followers' batches and the reports cost so many allocations and commands a second.
 const PERIODIC: f64 = 2000.0;
 /// Other tasks and a busy machine only add to the counts, so the cheapest of so many parts counts.

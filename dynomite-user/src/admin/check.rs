@@ -155,6 +155,11 @@ fn node(member: &MemberRow, report: &NodeReport, found: &mut Findings) {
         _ if let Some(why) = report.server.why_not_ready(NotReadyCode::DatastoreRefuses) => {
             found.problem(address, why, "correct the datastore's configuration; see docs/datastore.md");
         }
+        // `replication` names these states, which no waiting ends.
+        _ if figures
+            .log
+            .as_ref()
+            .is_some_and(|log| matches!(log.state_code, LogCode::Diverged | LogCode::Incomplete)) => {}
         _ if figures.is_datastore_up == Some(false) => {
             found.problem(
                 address,
@@ -270,7 +275,7 @@ fn replication(reports: &Reports<'_>, found: &mut Findings) {
                 false => "this node goes on serving",
             };
             let finding = format!(
-                "its datastore and those of {} each have writes that the other side lacks, and they cannot be merged; nothing is \
+                "its datastore and those of {} may each have writes that the other side lacks, and they cannot be merged; nothing is \
                  deleted, and {side}",
                 log.diverged_from
             );

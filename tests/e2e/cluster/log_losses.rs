@@ -82,6 +82,26 @@ fn a_flushed_leader_keeps_counters_and_locks() {
 }
 
 #[test]
+fn a_leader_keeps_counters_and_locks_while_a_flush_still_frees_memory() {
+    dynomite_tests::datastore::with_newer(flush_a_leader_with_much_memory);
+}
+
+fn flush_a_leader_with_much_memory() {
+    let Some(cluster) = start_with_quorum(Shape::log(1, 3, 1)) else { return };
+    let mut client = cluster.client(0);
+    assert_eq!(client.ask("MSET n 100 lock first"), Value::ok());
+    let leader = cluster.until_led();
+    let [mut flusher, mut watcher] = [0, 1].map(|_| cluster.datastores().remove(leader));
+    for round in 0..20 {
+        let fill = "for i = 1, 20000 do redis.call('HSET', 'ballast', ARGV[1] .. ':' .. i, i) end return 1";
+        assert_eq!(flusher.call(["EVAL", fill, "0", &round.to_string()]), Value::Integer(1));
+    }
+    flusher.send(&words("FLUSHDB"));
+    while watcher.ask("EXISTS ballast") == Value::Integer(1) {}
+    assert_eq!(["SETNX lock second", "INCR n"].map(|line| client.ask(line)), [0, 101].map(Value::Integer));
+}
+
+#[test]
 fn a_leader_that_has_evicted_everything_keeps_counters_and_locks() {
     let Some(cluster) = start_with_quorum(Shape::log(1, 3, 1)) else { return };
     let mut client = cluster.client(0);

@@ -270,6 +270,8 @@ fn a_datastore_that_is_flushed_during_its_rebuild_is_not_ready_without_its_keys(
     let [right, wrong] = with_and_without(Rule::FlushedRebuild, || {
         let mut world = cluster(&[2], false);
         write(&mut world, "k", 200, "");
+        // The log drops the writes, so the keys come as copies.
+        world.run(5000);
         world.empty_datastore(1);
         while counts(&mut world)[1] == 0 {
             assert!(world.now < 20_000);

@@ -66,10 +66,13 @@ struct FlushCount {
     all: u64,
     /// The calls of FLUSHALL and SWAPDB among them.
     of_several_databases: u64,
+    /// A client is blocked, and not for a key. Redis 7.4 and later count a flush only when they have freed its memory, and block
+    /// its client until then.
+    may_lack_one: bool,
 }
 
 impl FlushCount {
-    /// Reads the reply to `INFO commandstats`.
+    /// Reads the reply to INFO with the sections commandstats and clients.
     fn read(info: &str) -> Option<FlushCount> {
         let number = |name: &str, field: &str| {
             value_of(info, name)?.split(',').find_map(|pair| pair.strip_prefix(field))?.parse::<u64>().ok()
@@ -78,7 +81,9 @@ impl FlushCount {
             |name| number(name, "calls=").unwrap_or(0).saturating_sub(number(name, "failed_calls=").unwrap_or(0));
         let of_several_databases = calls("cmdstat_flushall").saturating_add(calls("cmdstat_swapdb"));
         let all = of_several_databases.saturating_add(calls("cmdstat_flushdb"));
-        info.contains("# Commandstats").then_some(FlushCount { all, of_several_databases })
+        let is_zero = |name| value_of(info, name).map(|value| value == "0");
+        let may_lack_one = is_zero("blocked_clients") == Some(false) && is_zero("total_blocking_keys") == Some(true);
+        info.contains("# Commandstats").then_some(FlushCount { all, of_several_databases, may_lack_one })
     }
 }
 
@@ -138,9 +143,11 @@ impl Flushes {
         self.expected = self.expected.map(|expected| expected.saturating_add(flushes));
     }
 
-    fn is_unexpected(&self, count: Option<u64>, own: u64) -> bool {
-        count.zip(self.expected).is_some_and(|(count, expected)| count > expected.saturating_add(own))
-            && Rule::OutsideFlush.holds()
+    fn is_unexpected(&self, count: Option<FlushCount>, own: u64, has_fallen: bool) -> bool {
+        let shows_flush = |(count, expected): (FlushCount, u64)| {
+            count.all > expected.saturating_add(own) || count.may_lack_one && has_fallen
+        };
+        count.zip(self.expected).is_some_and(shows_flush) && Rule::OutsideFlush.holds()
     }
 
     fn on_found(&mut self, has_fallen: bool) {
@@ -158,19 +165,18 @@ impl Flushes {
         self.read(&info, view);
     }
 
-    /// Reads the reply to INFO with the sections keyspace and commandstats.
+    /// Reads the reply to INFO with the sections keyspace, commandstats and clients.
     fn read(&mut self, info: &str, view: &View) {
         let (databases, mut sizes) = (view.settings.databases, [Size::default(); Database::COUNT_MAX as usize]);
         for (number, keys) in keyspace(info) {
             databases.of_datastore(number).into_iter().for_each(|one| sizes[usize::from(one.number())].keys = keys);
         }
         let counted = FlushCount::read(info);
-        if self.is_unexpected(counted.map(|count| count.all), 0) {
+        let pairs = || self.sizes.iter().zip(&sizes);
+        let has_fallen = pairs().any(|(before, now)| now.keys < before.keys.div_ceil(2));
+        if self.is_unexpected(counted, 0, has_fallen) {
             // The writes since the last count may have created all present keys.
-            let has_fallen = |(before, now): (&Size, &Size)| {
-                now.keys < before.keys.div_ceil(2) || (1..=before.written).contains(&now.keys)
-            };
-            self.on_found(self.sizes.iter().zip(&sizes).any(has_fallen));
+            self.on_found(has_fallen || pairs().any(|(before, now)| (1..=before.written).contains(&now.keys)));
         }
         self.expected = counted.map(|count| count.all);
         self.of_several_databases = counted.map_or(0, |count| count.of_several_databases);
@@ -185,7 +191,7 @@ impl Flushes {
         if self.is_count_due(view.now) || self.keys.is_some() && (gives_keys || ends_rebuild) {
             self.counts_at = view.now + COUNT_PERIOD;
             flight.flush_check.on_info_planned(view.wall_micros);
-            flight.batch.push_words(&[b"INFO", b"keyspace", b"persistence", b"server", b"commandstats"]);
+            flight.batch.push_words(&[b"INFO", b"keyspace", b"persistence", b"server", b"commandstats", b"clients"]);
         }
     }
 
@@ -198,7 +204,7 @@ impl Flushes {
         cx: &mut Context,
     ) {
         let check = &flight.flush_check;
-        let has_met_flush = self.is_unexpected(check.count(), check.own);
+        let has_met_flush = self.is_unexpected(check.count(), check.own, check.has_fallen);
         self.add_expected(check.before_info);
         if let Some(asked) = check.info_at {
             let info = replies.take_one();
@@ -210,7 +216,7 @@ impl Flushes {
             state.log.archive.on_info(info, state.log.store.floor());
         }
         self.add_expected(check.own - check.before_info);
-        self.expected = check.count().or(self.expected);
+        self.expected = check.count().map(|count| count.all).or(self.expected);
         let has_fallen = self.take_sizes(flight);
         if has_met_flush {
             self.on_found(has_fallen);

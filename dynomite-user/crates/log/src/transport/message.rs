@@ -177,7 +177,7 @@ pub(crate) enum Message {
         receipt: Option<Receipt>,
         sharers: u16,
     },
-    QuotingAppend(Box<QuotingAppend>),
+    QuotingAppend(QuotingAppend),
     /// `FullReport` with `Report::is_unwatched`.
     UnwatchedReport(Box<Report>, Option<Box<History>>, Option<Fault>),
     ShardMerge(Box<MergeNotice>),
@@ -193,7 +193,7 @@ pub(crate) enum Message {
     /// `Appended` from a follower that has logged so many further decisions, which its disk lacks.
     Syncing(Appended, u64),
     /// Any kind of append, and its `Append::synced`.
-    SyncingAppend(Box<QuotingAppend>, u64),
+    SyncingAppend(QuotingAppend, u64),
     /// `FullReport`, `Report::is_unwatched`, `ReplicaReport::synced` and `ReplicaReport::saving`.
     SyncingReport(Box<Report>, Option<Box<History>>, Option<Fault>, bool, (Option<Vector>, Saving)),
 }

@@ -28,6 +28,8 @@ pub struct FlushCheck {
     pub(super) own: u64,
     /// The position of the DBSIZE of each database, and then its reply.
     sizes: SmallVec<(u8, usize, Option<u64>), 1>,
+    /// One of them may be that of a flushed database.
+    pub(super) has_fallen: bool,
     /// The databases whose DBSIZE follows the calls, because those only read them.
     unsized_reads: SmallVec<Database, 8>,
     /// The replies of the batch, while it waits for the count.
@@ -61,8 +63,8 @@ impl FlushCheck {
         (self.info_at, self.before_info) = (Some(wall_micros), self.own);
     }
 
-    pub(super) fn count(&self) -> Option<u64> {
-        self.counted.flatten().map(|count| count.all)
+    pub(super) fn count(&self) -> Option<FlushCount> {
+        self.counted.flatten()
     }
 
     /// Reads the count for which the batch waits, and returns the batch's replies. `None`: it waits for none.
@@ -135,13 +137,14 @@ impl Flushes {
         for (database, at, keys) in &mut check.sizes {
             let before = self.sizes[usize::from(*database)];
             *keys = Frames(replies).nth(*at).and_then(integer).and_then(|keys| u64::try_from(keys).ok());
-            asks |= keys.is_some_and(|keys| before.may_be_flushed(keys));
+            check.has_fallen |= keys.is_some_and(|keys| before.may_be_flushed(keys));
         }
+        asks |= check.has_fallen;
         if asks {
             check.held = Some(replies.to_vec());
             // A policy of eviction that an operator has just set explains a missing marker, too.
-            let words = [&b"INFO"[..], b"commandstats", b"memory"];
-            encode::command(&words[..2 + usize::from(may_explain_marker)], cx.out.to_datastore.tail());
+            let words = [&b"INFO"[..], b"commandstats", b"clients", b"memory"];
+            encode::command(&words[..3 + usize::from(may_explain_marker)], cx.out.to_datastore.tail());
         }
         asks
     }

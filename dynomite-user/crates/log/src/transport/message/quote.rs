@@ -22,7 +22,8 @@ pub(crate) struct Quote {
 /// An append whose last entry lacks the quoted values, which are in the order of their positions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QuotingAppend {
-    pub(super) append: Append,
+    /// The whole append keeps this box.
+    pub(super) append: Box<Append>,
     is_quiet: bool,
     quotes: Vec<Quote>,
 }
@@ -40,15 +41,16 @@ impl Append {
             rest.extend_from_slice(&entry.effects[from..]);
             Arc::make_mut(entry).effects = rest.into();
         }
-        match self.synced.take() {
-            Some(synced) => Message::SyncingAppend(Box::new(QuotingAppend { append: self, is_quiet, quotes }), synced),
-            None if quotes.is_empty() || self.entries.is_empty() => self.into_whole(is_quiet),
-            None => Message::QuotingAppend(Box::new(QuotingAppend { append: self, is_quiet, quotes })),
+        let (synced, append) = (self.synced.take(), Box::new(self));
+        match synced {
+            Some(synced) => Message::SyncingAppend(QuotingAppend { append, is_quiet, quotes }, synced),
+            None if quotes.is_empty() || append.entries.is_empty() => append.into_whole(is_quiet),
+            None => Message::QuotingAppend(QuotingAppend { append, is_quiet, quotes }),
         }
     }
 
-    fn into_whole(self, is_quiet: bool) -> Message {
-        if is_quiet { Message::QuietAppend(Box::new(self)) } else { Message::Append(Box::new(self)) }
+    fn into_whole(self: Box<Append>, is_quiet: bool) -> Message {
+        if is_quiet { Message::QuietAppend(self) } else { Message::Append(self) }
     }
 }
 
