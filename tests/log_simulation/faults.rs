@@ -107,7 +107,7 @@ impl Fault {
             }
             _ => return None,
         };
-        Some(Lost { log, data, keeps_decisions: false })
+        Some(Lost { log, data, ..Lost::default() })
     }
 
     pub fn changes_ring(self) -> bool {

@@ -21,6 +21,8 @@ pub struct Lost {
     pub data: bool,
     /// The log has lost only what it had not synced, and so no write that it has confirmed at a quorum level.
     pub keeps_decisions: bool,
+    /// The datastore gets its checkpoint and the log again, and so keeps no write that the log has lost.
+    pub reloads: bool,
 }
 
 impl Lost {
@@ -245,6 +247,8 @@ impl Losses {
         // A quorum write survives the loss of all its logs, because the leader's datastore has it.
         request.ended() >= episode.settled
             && near().any(may_lose)
-            && (request.level == Level::One || racks == 1 || is_majority && loses_data)
+            && (request.level == Level::One
+                || racks == 1
+                || is_majority && (loses_data || near().any(|one| one.lost.reloads)))
     }
 }

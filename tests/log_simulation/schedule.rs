@@ -282,7 +282,7 @@ impl Run {
             let is_restart = matches!(fault, Fault::PowerFailure | Fault::DatastoreEmptied | Fault::DatastoreRollback);
             let data = lost.data && !(is_restart && !node.loses_files && node.has_checkpoint());
             if lost.log || data {
-                self.losses.record(at, Lost { data, keeps_decisions, ..lost }, world);
+                self.losses.record(at, Lost { data, keeps_decisions, reloads: lost.data && !data, ..lost }, world);
             }
             self.timeline.on_loss(at);
             self.clients.iter_mut().filter(|_| lost.log).for_each(|clients| clients.excuse_since(settled, datacenter));

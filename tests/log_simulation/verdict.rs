@@ -113,7 +113,7 @@ impl Verdict {
 
     pub fn of_abort(kind: Kind, text: String, run: &Run) -> Verdict {
         let mut verdict = Verdict::default();
-        verdict.add(kind, text, &Evidence { run, key: None });
+        verdict.add(kind, text, &Evidence { run });
         verdict
     }
 
@@ -172,7 +172,7 @@ pub fn judge(run: &mut Run) -> Verdict {
         verdict.add_unknown(Kind::FalseReport, text);
     }
     if let Err(violation) = cost::check(&run.world) {
-        verdict.add(Kind::Cost, violation.to_string(), &Evidence { run, key: None });
+        verdict.add(Kind::Cost, violation.to_string(), &Evidence { run });
     }
     // These keys may differ byte for byte. They have been judged, and must not hide the other ones.
     for node in &mut run.world.nodes {
@@ -180,7 +180,7 @@ pub fn judge(run: &mut Run) -> Verdict {
     }
     let check = |datastore: &mut _| run.clients.iter().try_for_each(|clients| clients.check(datastore, millis));
     if let Err(why) = run.world.equal_racks(millis, check) {
-        verdict.add(Kind::Other, why, &Evidence { run, key: None });
+        verdict.add(Kind::Other, why, &Evidence { run });
     }
     let attempts =
         run.clients.iter().flat_map(|one| &one.attempts).chain(run.workload.iter().flat_map(|one| &one.attempts));
@@ -222,7 +222,7 @@ fn judge_attempt(attempt: &Attempt, run: &Run, verdict: &mut Verdict) {
             attempt.error.as_deref().unwrap_or("a slow reply"),
             key.zip(request).map(|(key, request)| (&key.name, &request.commands)),
         );
-        verdict.add(Kind::Progress, text, &Evidence { run, key: None });
+        verdict.add(Kind::Progress, text, &Evidence { run });
     }
 }
 
@@ -379,7 +379,7 @@ impl KeyCase<'_> {
             let value = outcome.value.as_ref().map_or("no key".to_owned(), ToString::to_string);
             text += &format!("\n  rack {rack} has {value}, deadline {:?} {}", outcome.deadline, stream.join(" "));
         }
-        verdict.add(kind, text, &Evidence { run: self.run, key: Some(self) });
+        verdict.add(kind, text, &Evidence { run: self.run });
     }
 }
 

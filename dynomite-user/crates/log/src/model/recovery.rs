@@ -2,7 +2,7 @@
 //!
 //! The log and the checkpoint are the data, and the datastore is a copy of them. Its keys count only if no log can make them again.
 
-/// What a replica knows when its datastore connects, and at each review while that is not whole.
+/// The knowledge of a replica when its datastore connects, and at each review while that is not whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Facts {
     pub log: OwnLog,
@@ -13,7 +13,7 @@ pub struct Facts {
     pub is_resolved: bool,
 }
 
-/// What the replica's own files can do for the datastore.
+/// The use of the replica's own files for its datastore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnLog {
     /// They have every entry behind its marker.
