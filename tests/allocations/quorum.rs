@@ -19,7 +19,7 @@ const RELAXED: [Budget; 4] =
     [("GET", 1, 12.0, 2.0), ("SET", 1, 25.0, 8.0), ("GET", 50, 0.8, 1.1), ("SET", 50, 1.4, 0.3)];
 /// With syncs, both followers get each decision at once, and a further message when the leader's disk has it.
 /// These budgets are for instant syncs, because slow ones let `PERIODIC` take more off the counts.
-const SYNCED: [Budget; 4] = [RELAXED[0], ("SET", 1, 44.0, 8.0), RELAXED[2], ("SET", 50, 1.55, 0.3)];
+const SYNCED: [Budget; 4] = [RELAXED[0], ("SET", 1, 42.0, 8.0), RELAXED[2], ("SET", 50, 1.5, 0.3)];
 /// The marker's checks, the followers' batches and the reports cost so many allocations and commands a second.
 const PERIODIC: f64 = 2000.0;
 /// Other tasks and a busy machine only add to the counts, so the cheapest of so many parts counts.
